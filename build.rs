@@ -1,7 +1,9 @@
-//! Builds the patch that makes librdkafka merge its Produce requests. librdkafka-patch/README.md explains it.
+//! Builds the patch that makes librdkafka merge its Produce requests. librdkafka-patch/README.md
+//! explains it.
 //!
-//! The script inserts our lines into a copy of one of librdkafka's files, and compiles that copy. The linker then finds all
-//! of the file's symbols in our archive, so it never takes the original from librdkafka's.
+//! The script inserts our lines into a copy of one of librdkafka's files, and compiles that copy.
+//! The linker then finds all of the file's symbols in our archive, so it never takes the original
+//! from librdkafka's.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -10,10 +12,12 @@ use std::{env, fs, io};
 
 const PATCH_FOLDER: &str = "librdkafka-patch";
 const PATCHED_FILE: &str = "rdkafka_broker.c";
-/// The [`fingerprint`] of that file in librdkafka 2.16.0, the only version for which [`INSERTIONS`] is right.
+/// The [`fingerprint`] of that file in librdkafka 2.16.0, the only version for which [`INSERTIONS`]
+/// is right.
 const EXPECTED_FINGERPRINT: u64 = 0x41d6_6b69_a1c8_78bd;
 
-/// Our lines, each with the number of the original line that it follows. None of librdkafka's own lines changes.
+/// Our lines, each with the number of the original line that it follows. None of librdkafka's own
+/// lines changes.
 const INSERTIONS: [(usize, &str); 11] = [
     // Before and in `rd_kafka_broker_fail`, which precedes the declarations that the patch needs.
     (
@@ -24,12 +28,13 @@ const INSERTIONS: [(usize, &str); 11] = [
     (2839, r#"#include "merge_requests.c""#),
     // In `rd_kafka_send`, before it writes the request at the head of the output queue.
     (2854, "rkbuf = merge_queued_parts(rkb, rkbuf);"),
-    // In `rd_kafka_toppar_producer_serve`. The first and the last lift its limits on unsent requests and on unanswered
-    // messages, which `merge_begin_pass` replaces.
+    // In `rd_kafka_toppar_producer_serve`. The first and the last lift its limits on unsent
+    // requests and on unanswered messages, which `merge_begin_pass` replaces.
     (4273, "if (merge_is_enabled(rkb)) max_requests = 1;"),
     (4421, "merge_sleep_while_draining(rkb, now, next_wakeup);"),
     (4434, "if (merge_is_enabled(rkb)) inflight = 0;"),
-    // In `rd_kafka_broker_produce_toppars`: before its loop over the partitions, around each visit, and after the loop.
+    // In `rd_kafka_broker_produce_toppars`: before its loop over the partitions, around each
+    // visit, and after the loop.
     (4574, "struct merge_pass pass = merge_begin_pass(rkb);"),
     (4578, "if (merge_pass_is_full(&pass)) may_send = rd_false;"),
     (4582, "merge_note_visit(&pass, rkb, rktp);"),
@@ -62,7 +67,8 @@ fn main() -> io::Result<()> {
     fs::write(output.join("patched_broker.c"), with_insertions(&original))?;
     replace_link(&output.join("librdkafka"), &librdkafka)?;
     replace_link(&output.join("patch"), &fs::canonicalize(PATCH_FOLDER)?)?;
-    // The variables of an outer `make`, as in `make CPPFLAGS=… install`, would override those of librdkafka's build.
+    // The variables of an outer `make`, as in `make CPPFLAGS=… install`, would override those of
+    // librdkafka's build.
     let status = Command::new("make")
         .args(["-f", "patch/Makefile"])
         .env_remove("MAKEFLAGS")
@@ -78,14 +84,15 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the folder in which rdkafka-sys has configured and built librdkafka. There is none if a program that uses this
-/// crate has chosen another way to get librdkafka.
+/// Returns the folder in which rdkafka-sys has configured and built librdkafka. There is none if a
+/// program that uses this crate has chosen another way to get librdkafka.
 fn configured_sources() -> Option<PathBuf> {
     let root = PathBuf::from(env::var_os("DEP_RDKAFKA_ROOT")?);
     root.join("Makefile.config").exists().then_some(root)
 }
 
-/// Hashes the text with FNV-1a. That is enough to notice another version, and Cargo verifies the download itself.
+/// Hashes the text with FNV-1a. That is enough to notice another version, and Cargo verifies the
+/// download itself.
 fn fingerprint(text: &str) -> u64 {
     const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x100_0000_01b3;

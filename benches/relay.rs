@@ -1,9 +1,11 @@
-//! Runs the benchmarks of `make bench`. Each result is printed, and written as a line of JSON to `target/bench.jsonl`.
+//! Runs the benchmarks of `make bench`. Each result is printed, and written as a line of JSON to
+//! `target/bench.jsonl`.
 //!
-//! Most results come with their ratio to a reference. The two are measured alternately, because a shared machine's speed
-//! drifts. For example, the basic benchmark writes a million rows of about 400 bytes of jsonb, in transactions of 1, 10
-//! and 1,000 rows, and each run drains a copy of a slot that precedes them. Its reference is the most that the walsender
-//! can send: `pg_recvlogical` writing to /dev/null, over the same kind of socket.
+//! Most results come with their ratio to a reference. The two are measured alternately, because a
+//! shared machine's speed drifts. For example, the basic benchmark writes a million rows of about
+//! 400 bytes of jsonb, in transactions of 1, 10 and 1,000 rows, and each run drains a copy of a
+//! slot that precedes them. Its reference is the most that the walsender can send: `pg_recvlogical`
+//! writing to /dev/null, over the same kind of socket.
 //!
 //! | Variable | Meaning |
 //! |---|---|
@@ -179,14 +181,16 @@ use report::Report;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // The benchmarks start this executable again to run a producer or consumer in a child process. `child::run` runs the child
-    // called `name` to its end, or returns `None` if no child has that name.
+    // The benchmarks start this executable again to run a producer or consumer in a child process.
+    // `child::run` runs the child called `name` to its end, or returns `None` if no child has
+    // that name.
     if let Some((name, arguments)) = arguments.split_first()
         && child::run(name, arguments).is_some()
     {
         return;
     }
-    // `cargo test --benches` also runs this program, but without `--bench`, and must not start the benchmarks.
+    // `cargo test --benches` also runs this program, but without `--bench`, and must not start the
+    // benchmarks.
     if !arguments.iter().any(|argument| argument == "--bench") {
         return;
     }
@@ -195,8 +199,9 @@ fn main() {
     runtime.block_on(async {
         let mut report = Report::new();
 
-        // `selects_only` is true if `BENCH_ONLY` selects nothing outside the given group. The next five groups do not use the
-        // shared servers, so the program then ends without starting those. `compare` and `outage` run only when selected alone.
+        // `selects_only` is true if `BENCH_ONLY` selects nothing outside the given group. The next
+        // five groups do not use the shared servers, so the program then ends without
+        // starting those. `compare` and `outage` run only when selected alone.
         if report.selects_only("compare") {
             compare::run_selected(&mut report).await;
             return report.finish();
@@ -219,8 +224,9 @@ fn main() {
             return report.finish();
         }
 
-        // Start the shared servers. Backlogs are slow to write, so they are prepared only for the two groups that read them:
-        // `kafka/…`, and `null/…`, whose sink discards its events.
+        // Start the shared servers. Backlogs are slow to write, so they are prepared only for the
+        // two groups that read them: `kafka/…`, and `null/…`, whose sink discards its
+        // events.
         let needs_backlogs = ["null", "kafka"].iter().any(|name| report.selects_any_in(name));
         let bench = load::Bench::start(needs_backlogs).await;
         report.note(&format!("rows: {}, {}", bench.rows, bench.postgres_version));

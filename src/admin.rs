@@ -1,4 +1,5 @@
-//! Implements the administrative commands. `cli` calls them, and does all parsing, prompting and printing.
+//! Implements the administrative commands. `cli` calls them, and does all parsing, prompting and
+//! printing.
 //!
 //! A command with `--dry-run` has a read-only `plan` and an `apply`. Progress is reported through
 //! callbacks. Most submodules have the name of the command that they implement. A constant such as

@@ -1,4 +1,5 @@
-//! Implements the relay's backend for an outbox table in Cassandra, and the operations that commands run on it.
+//! Implements the relay's backend for an outbox table in Cassandra, and the operations that
+//! commands run on it.
 //!
 //! A relay holds a lease and scans the table minute by minute. docs/internals/cassandra.md explains
 //! the rules. The submodules share the following terms.
@@ -11,11 +12,12 @@
 //!   it, so the relay's regular reads miss it. A bucket with such a row is stray too.
 //! - A *listing* finds the existing buckets, and the *head* of each: its first row in a range of
 //!   offsets.
-//! - A *cursor* is a reading position in a topic. The *live* scan reads new rows at the live cursor.
-//!   A partition's *floor* is the offset up to which its rows were consumed or skipped before the
-//!   relay began to read.
-//! - A *late* row was inserted behind the live cursor. A *sweep* reads a past period again, and finds
-//!   such rows by their absence from the *sent log*, the table `pgoutbox_sent` of settled rows.
+//! - A *cursor* is a reading position in a topic. The *live* scan reads new rows at the live
+//!   cursor. A partition's *floor* is the offset up to which its rows were consumed or skipped
+//!   before the relay began to read.
+//! - A *late* row was inserted behind the live cursor. A *sweep* reads a past period again, and
+//!   finds such rows by their absence from the *sent log*, the table `pgoutbox_sent` of settled
+//!   rows.
 //! - A *group* is a consumer group: the relays that read the table together, one per shard. The
 //!   *registry* lists the groups.
 //! - A shard's *lease* is the row that names its active instance and stores its progress. It is in

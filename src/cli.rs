@@ -1,17 +1,23 @@
 //! Parses the command line, runs the chosen command, and turns its result into an exit code.
 //!
-//! Data goes to standard output, and everything else to standard error. The exit code is 0 for success or a requested stop,
-//! 1 for a failure, 2 for an invalid configuration or command line, and 141 if standard output is a broken pipe.
+//! Data goes to standard output, and everything else to standard error. The exit code is 0 for
+//! success or a requested stop, 1 for a failure, 2 for an invalid configuration or command line,
+//! and 141 if standard output is a broken pipe.
 //!
-//! A *preview* reads the outbox tables with read-only queries instead of a slot, and writes nothing. A trial and `tail` can fall back to one.
+//! A *preview* reads the outbox tables with read-only queries instead of a slot, and writes
+//! nothing. A trial and `tail` can fall back to one.
 //!
 //! Most submodules implement the command of the same name. The others support the commands:
 //!
-//! - `log` sets up logging, `screen` prints a command's output, and `prompt` asks questions at the terminal.
+//! - `log` sets up logging, `screen` prints a command's output, and `prompt` asks questions at the
+//!   terminal.
 //! - `admin_url` warns if the administrator's URL leads to another server than the configured one.
-//! - `endpoint` reaches a running relay over HTTP, and `identity` checks that it is the relay that the configuration describes.
-//! - `direct` generates a configuration from command-line options and from what the database contains.
-//! - `help` groups the commands in `--help`, and `manual` generates the man pages and shell completions.
+//! - `endpoint` reaches a running relay over HTTP, and `identity` checks that it is the relay that
+//!   the configuration describes.
+//! - `direct` generates a configuration from command-line options and from what the database
+//!   contains.
+//! - `help` groups the commands in `--help`, and `manual` generates the man pages and shell
+//!   completions.
 
 mod log;
 mod screen;
@@ -69,7 +75,8 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox status -c orders.yaml --watch";
 
-/// Publish events from an outbox table in PostgreSQL or Cassandra to Kafka, RabbitMQ, NATS, SQS, SNS or HTTP, with at-least-once delivery
+/// Publish events from an outbox table in PostgreSQL or Cassandra to Kafka, RabbitMQ, NATS, SQS,
+/// SNS or HTTP, with at-least-once delivery
 #[derive(Debug, Parser)]
 #[command(name = "pgoutbox", version, after_help = EXAMPLES, arg_required_else_help = true)]
 struct Cli {
@@ -79,7 +86,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up the database for a relay: its state, and PostgreSQL's publication and slot or Cassandra's consumer group
+    /// Set up the database for a relay: its state, and PostgreSQL's publication and slot or
+    /// Cassandra's consumer group
     Init(init::InitArgs),
     /// Remove a relay's state and parked events, and PostgreSQL's slot and publication
     Drop(drop::DropArgs),
@@ -98,7 +106,8 @@ enum Command {
     Run(run::RunArgs),
     /// Apply an edited configuration file to a running relay, and wait for the outcome
     Reload(reload::ReloadArgs),
-    /// Show the status of a running relay: state, throughput, lag, sinks, and PostgreSQL's WAL headroom
+    /// Show the status of a running relay: state, throughput, lag, sinks, and PostgreSQL's WAL
+    /// headroom
     Status(status::StatusArgs),
     /// List, inspect, retry or skip events that could not be delivered
     Parked(parked::ParkedArgs),
@@ -108,7 +117,8 @@ enum Command {
     Resume(pause::ResumeArgs),
     /// Resend (replay) delivered events while live delivery continues
     Resend(resend::ResendArgs),
-    /// Show what happened to an event: not read yet, in flight, parked, dropped, skipped or delivered
+    /// Show what happened to an event: not read yet, in flight, parked, dropped, skipped or
+    /// delivered
     Trace(trace::TraceArgs),
     /// Wait until every event committed so far is delivered
     Wait(wait::WaitArgs),
@@ -150,7 +160,8 @@ pub(crate) struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Loads the configuration, and remembers its path so that the commands in printed fixes name the same file.
+    /// Loads the configuration, and remembers its path so that the commands in printed fixes name
+    /// the same file.
     pub(crate) fn load(&self) -> Result<Config, Failure> {
         if self.is_default_file_missing() {
             return Err(Failure::configuration(format!(
@@ -165,7 +176,8 @@ impl ConfigArgs {
         Ok(Config::load(&self.config, self.shard)?)
     }
 
-    /// Loads the configuration for a command that supports only PostgreSQL, and fails for any other source.
+    /// Loads the configuration for a command that supports only PostgreSQL, and fails for any other
+    /// source.
     pub(crate) fn load_postgres(&self, command: &str) -> Result<Config<PostgresConfig>, Failure> {
         let unsupported =
             || Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL"));
@@ -189,11 +201,12 @@ impl ConfigArgs {
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    // Initialize OpenSSL before librdkafka does, because this call registers no exit handler. Such a handler would free
-    // OpenSSL's locks while background threads still use them.
+    // Initialize OpenSSL before librdkafka does, because this call registers no exit handler. Such
+    // a handler would free OpenSSL's locks while background threads still use them.
     openssl::init();
 
-    // Packaging runs the hidden command `write-manual`, which writes the man pages and shell completions.
+    // Packaging runs the hidden command `write-manual`, which writes the man pages and shell
+    // completions.
     if let Some(share_directory) = manual::requested_directory(env::args_os()) {
         return report_outcome(
             manual::write(&share_directory, &Cli::command()).map(|()| ExitCode::SUCCESS),
@@ -202,7 +215,8 @@ pub fn main() -> ExitCode {
 
     let matches = help::with_grouped_commands(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // A trial and the text report of `check` log less by default, because a person reads their own output instead.
+    // A trial and the text report of `check` log less by default, because a person reads their own
+    // output instead.
     let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_trial());
     let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
     report_outcome(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {
@@ -249,7 +263,8 @@ fn report_outcome(outcome: Result<ExitCode, Failure>) -> ExitCode {
 fn print_failure(failure: &Failure) {
     let mut text = format!("error: {}\n", escape_lines(&failure.to_string()));
     if let Some(fix) = failure.known_fix() {
-        // Each further command of the fix gets its own line, indented by the 7 columns of the label.
+        // Each further command of the fix gets its own line, indented by the 7 columns of the
+        // label.
         text.push_str(&format!("  fix: {}\n", format_fix_lines(fix, 7)));
     }
     // If standard error cannot be written, the exit code still reports the failure.
@@ -265,7 +280,8 @@ pub(crate) fn output_failure(error: io::Error) -> Failure {
 }
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    // The relay's loop runs on the main thread. The workers run the HTTP endpoint and background tasks such as `wal::guard`.
+    // The relay's loop runs on the main thread. The workers run the HTTP endpoint and background
+    // tasks such as `wal::guard`.
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -278,7 +294,8 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("expected a number with a unit, such as `90s` or `2m`")
 }
 
-/// Returns the address at which a client on the same host reaches a listener. A wildcard becomes the loopback address.
+/// Returns the address at which a client on the same host reaches a listener. A wildcard becomes
+/// the loopback address.
 fn local_connect_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),

@@ -1,8 +1,9 @@
-//! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references to environment
-//! variables and files are resolved, and its defaults are filled in.
+//! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references
+//! to environment variables and files are resolved, and its defaults are filled in.
 //!
-//! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the file, line and column,
-//! and suggests a correction for a misspelled key. No error shows a value that may be a secret.
+//! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the
+//! file, line and column, and suggests a correction for a misspelled key. No error shows a value
+//! that may be a secret.
 //!
 //! A parser reads a `Field`, which is one YAML value with its location, or the `Fields` of a map:
 //!
@@ -24,7 +25,8 @@
 //! router fills from each row. A route's *target* is the set of templates for its destination and
 //! message key.
 //!
-//! Each section of the file has a submodule with its types and its parser. These submodules support them:
+//! Each section of the file has a submodule with its types and its parser. These submodules support
+//! them:
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -186,7 +188,8 @@ pub struct Config<S = SourceConfig> {
     /// The relay's name, which appears in metrics, logs and PostgreSQL's `application_name`.
     pub name: String,
     pub source: S,
-    /// The sinks with their names, in file order. There is at least one, which is `stdout` by default.
+    /// The sinks with their names, in file order. There is at least one, which is `stdout` by
+    /// default.
     pub sinks: Vec<(String, SinkConfig)>,
     /// The routes, of which an event takes the first that matches. There is at least one.
     pub routes: Vec<RouteConfig>,
@@ -195,7 +198,8 @@ pub struct Config<S = SourceConfig> {
     pub parking: ParkingConfig,
     /// Whether the process exits or keeps running when the relay halts.
     pub on_halt: OnHalt,
-    /// The maximum number of events per second for each sink, including events that are sent again. `None` is no limit.
+    /// The maximum number of events per second for each sink, including events that are sent
+    /// again. `None` is no limit.
     pub max_rate: Option<usize>,
     /// The maximum latency that automatic batching may add to an event.
     pub max_delay: Duration,
@@ -203,30 +207,35 @@ pub struct Config<S = SourceConfig> {
     pub grace_period: Duration,
     /// The address of the relay's HTTP endpoint. `None` disables the endpoint.
     pub http_listen: Option<SocketAddr>,
-    /// The value of `PGOUTBOX_POD_IP`. Other hosts reach the endpoint there if it listens on all interfaces.
+    /// The value of `PGOUTBOX_POD_IP`. Other hosts reach the endpoint there if it listens on all
+    /// interfaces.
     pub pod_ip: Option<IpAddr>,
-    /// The bearer token for HTTP requests that change state. Without one, only the same machine may send such requests.
+    /// The bearer token for HTTP requests that change state. Without one, only the same machine
+    /// may send such requests.
     pub http_token: Option<Secret>,
     /// Whether the web UI shows excerpts of payloads.
     pub http_shows_payloads: bool,
     pub http_tls: Option<HttpTls>,
     pub monitor: MonitorConfig,
     pub alerts: AlertsConfig,
-    /// The path of the configuration file, for messages. It is `None` if the configuration was built in memory.
+    /// The path of the configuration file, for messages. It is `None` if the configuration was
+    /// built in memory.
     pub file: Option<PathBuf>,
     /// The shard index from the option `--shard`, which also limits a command to that shard.
     pub shard_flag: Option<u32>,
-    /// The relay reloads when one of these files changes. They are the files that `${file:…}` refers to, and the certificates that
-    /// a sink reads only when it starts.
+    /// The relay reloads when one of these files changes. They are the files that `${file:…}`
+    /// refers to, and the certificates that a sink reads only when it starts.
     pub watched_files: Vec<WatchedFile>,
     /// The effective configuration as `config show` prints it, with defaults and without secrets.
     pub redacted_yaml: String,
-    /// The warnings that were found during parsing. [`Config::warnings`] adds those that need the whole configuration.
+    /// The warnings that were found during parsing. [`Config::warnings`] adds those that need the
+    /// whole configuration.
     pub likely_mistakes: Vec<ConfigWarning>,
 }
 
 impl<S> Config<S> {
-    /// Returns the destination templates of all routes to the sink with index `sink`, including those for dead letters.
+    /// Returns the destination templates of all routes to the sink with index `sink`, including
+    /// those for dead letters.
     pub fn targets(&self, sink: usize) -> impl Iterator<Item = &TargetConfig> {
         let routes = self.routes.iter().filter(move |route| route.sink == sink);
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
@@ -285,14 +294,15 @@ impl Config<PostgresConfig> {
 }
 
 impl Config {
-    /// Returns how long a sink may delay an event to batch it. Three stages share `max_delay`: the WAL reader's
-    /// batching delay, the Kafka client's linger, and the sink, which gets the remainder.
+    /// Returns how long a sink may delay an event to batch it. Three stages share `max_delay`: the
+    /// WAL reader's batching delay, the Kafka client's linger, and the sink, which gets the
+    /// remainder.
     pub fn max_sink_delay(&self) -> Duration {
         self.delay_after_reader().saturating_sub(self.client_linger())
     }
 
-    /// Returns the default `linger.ms` of the Kafka client. Without a linger, the client would send the start of a
-    /// batch while the relay still enqueues the rest.
+    /// Returns the default `linger.ms` of the Kafka client. Without a linger, the client would send
+    /// the start of a batch while the relay still enqueues the rest.
     pub fn client_linger(&self) -> Duration {
         let linger =
             if self.source.batches_adaptively() { ADAPTIVE_CLIENT_LINGER } else { Duration::ZERO };
@@ -306,18 +316,20 @@ impl Config {
         self.max_delay.saturating_sub(reader_delay)
     }
 
-    /// Returns a copy in the type that the PostgreSQL backend takes, or `None` if the source is Cassandra.
+    /// Returns a copy in the type that the PostgreSQL backend takes, or `None` if the source is
+    /// Cassandra.
     pub fn postgres(&self) -> Option<Config<PostgresConfig>> {
         self.source.postgres().map(|source| self.for_postgres(source))
     }
 
-    /// Reads and parses the file at `path`, with the process's environment variables. Stops at the first error.
+    /// Reads and parses the file at `path`, with the process's environment variables. Stops at the
+    /// first error.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         ConfigFile::read(path)?.parse(shard_flag)
     }
 
-    /// Parses `text`, which was read from `file`. A relative path in `${file:…}` is resolved against that file's
-    /// directory, and `env` looks up the variables in `${env:…}`.
+    /// Parses `text`, which was read from `file`. A relative path in `${file:…}` is resolved
+    /// against that file's directory, and `env` looks up the variables in `${env:…}`.
     pub fn parse(
         text: &str,
         file: Option<PathBuf>,
@@ -327,7 +339,8 @@ impl Config {
         let certificate_files: Vec<PathBuf> =
             config.sinks.iter().flat_map(|(_, sink)| sink.files_to_watch()).collect();
         for path in certificate_files {
-            // An unreadable file is not an error here, because the sink reports it when it connects.
+            // An unreadable file is not an error here, because the sink reports it when it
+            // connects.
             if let Ok(content) = std::fs::read(&path) {
                 config.watched_files.push(WatchedFile::new(path, &content));
             }
@@ -335,8 +348,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Parses `text` like [`Config::parse`], but reads referenced files through `read`, and does not add the sinks'
-    /// certificates to the watched files.
+    /// Parses `text` like [`Config::parse`], but reads referenced files through `read`, and does
+    /// not add the sinks' certificates to the watched files.
     pub(crate) fn parse_with(
         text: &str,
         file: Option<PathBuf>,
@@ -355,7 +368,8 @@ impl Config {
     }
 }
 
-/// A line and a column in the configuration file, counted from 1. Both are 0 for a value that is not in the file.
+/// A line and a column in the configuration file, counted from 1. Both are 0 for a value that is
+/// not in the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub line: u32,
@@ -404,7 +418,8 @@ impl Secret {
         &self.0
     }
 
-    /// Compares the secret with `text`. The time does not depend on which bytes differ, which prevents timing attacks.
+    /// Compares the secret with `text`. The time does not depend on which bytes differ, which
+    /// prevents timing attacks.
     pub fn constant_time_eq(&self, text: &str) -> bool {
         let pairs = self.0.bytes().zip(text.bytes());
         // `black_box` keeps the compiler from stopping at the first difference.
@@ -427,7 +442,8 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// Returns a lookup of the process's environment variables, in which `--shard` overrides `PGOUTBOX_SHARD`.
+/// Returns a lookup of the process's environment variables, in which `--shard` overrides
+/// `PGOUTBOX_SHARD`.
 fn environment(shard_flag: Option<u32>) -> impl Fn(&str) -> Option<String> {
     move |name| match shard_flag {
         Some(index) if name == shard::INDEX_VARIABLE => Some(index.to_string()),

@@ -20,7 +20,8 @@ pub mod cli;
 
 pub use primitives::lsn;
 
-/// Exposes internal items to the project's own tests, fuzzers and benchmarks. Release builds omit this module.
+/// Exposes internal items to the project's own tests, fuzzers and benchmarks. Release builds omit
+/// this module.
 #[cfg(feature = "internals")]
 pub mod internals {
     #[cfg(feature = "cassandra")]
@@ -87,7 +88,8 @@ pub mod internals {
         pub use crate::postgres::store::worker as store;
         pub use crate::postgres::table::{scan, sql};
     }
-    /// The state machine that tracks a PostgreSQL session's progress, and the state that it stores, for `tests/simulation`.
+    /// The state machine that tracks a PostgreSQL session's progress, and the state that it stores,
+    /// for `tests/simulation`.
     pub mod progress {
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::source::progress::{

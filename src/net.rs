@@ -1,5 +1,5 @@
-//! Provides the network code that sources, sinks and commands share: TLS, outgoing HTTP, password lookups,
-//! AWS logins, schema registries and the export of OpenTelemetry spans.
+//! Provides the network code that sources, sinks and commands share: TLS, outgoing HTTP, password
+//! lookups, AWS logins, schema registries and the export of OpenTelemetry spans.
 //!
 //! `command` runs the external commands that print a password or token, and `system_roots` loads
 //! the system's CA certificates.
@@ -14,8 +14,8 @@ pub mod password;
 pub mod registry;
 pub mod otlp;
 
-/// Replaces the AWS logins in a build without the feature `aws`. Every function fails, but none should be reached,
-/// because such a build rejects the `aws_iam` settings.
+/// Replaces the AWS logins in a build without the feature `aws`. Every function fails, but none
+/// should be reached, because such a build rejects the `aws_iam` settings.
 #[cfg(not(feature = "aws"))]
 pub mod aws {
     use std::future::{Ready, ready};
@@ -24,7 +24,8 @@ pub mod aws {
     use crate::config::{AwsIam, Secret};
     use crate::primitives::failure::Failure;
 
-    /// Stands in for the function that returns an Amazon MSK login token, and the time when it expires.
+    /// Stands in for the function that returns an Amazon MSK login token, and the time when it
+    /// expires.
     pub fn msk_token(
         _iam: &AwsIam,
         _brokers: &[String],

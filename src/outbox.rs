@@ -1,14 +1,17 @@
 //! Represents an outbox row as an event, in the same way for every source.
 //!
-//! An [`OutboxEvent`] consists of a [`Shape`], which describes the columns and is shared among rows, and a [`Tuple`] with
-//! the values. Sources create events, and routing turns them into messages.
+//! An [`OutboxEvent`] consists of a [`Shape`], which describes the columns and is shared among
+//! rows, and a [`Tuple`] with the values. Sources create events, and routing turns them into
+//! messages.
 //!
 //! A streamed row remains a slice of the buffer that it was read into, and its values are found by
 //! scanning that slice, so it costs no allocation and no copy. Every source uses pgoutput's
 //! encoding for the values.
 //!
-//! - `change` defines what a source reports besides row values: transactions, columns and logical messages.
-//! - `place` locates one event in its source's stream, and `position` is a point in that stream that can be confirmed.
+//! - `change` defines what a source reports besides row values: transactions, columns and logical
+//!   messages.
+//! - `place` locates one event in its source's stream, and `position` is a point in that stream
+//!   that can be confirmed.
 //! - `created` finds and parses a row's creation time.
 //! - `binding` says which column a configured name means after a migration.
 //! - `shape` builds a [`Shape`] by assigning the roles to a table's columns.
@@ -16,7 +19,8 @@
 //! - `tuple` encodes and reads a row's values.
 //! - `logical` converts *logical messages* into events. An application writes them directly to the
 //!   WAL with `pg_logical_emit_message`, instead of inserting a row.
-//! - `pairs` encodes a list of names and values, such as message headers, as the value of one column.
+//! - `pairs` encodes a list of names and values, such as message headers, as the value of one
+//!   column.
 
 mod change;
 mod place;
@@ -42,12 +46,14 @@ pub use place::Place;
 pub use position::Position;
 pub use tuple::{Tuple, Value};
 
-/// The purpose of an outbox column. The roles correspond to the columns of Debezium's outbox event router.
+/// The purpose of an outbox column. The roles correspond to the columns of Debezium's outbox event
+/// router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// The event's ID. This role is required.
     Id,
-    /// The kind of entity that the event is about, such as `order`. By default, it selects the topic.
+    /// The kind of entity that the event is about, such as `order`. By default, it selects the
+    /// topic.
     AggregateType,
     /// The ID of the entity that the event is about. By default, it is the message key.
     AggregateId,
@@ -66,7 +72,8 @@ impl Role {
         self.default_columns()[0]
     }
 
-    /// Returns the two column names that have this role by default: the role's own name, and then Debezium's name for it.
+    /// Returns the two column names that have this role by default: the role's own name, and then
+    /// Debezium's name for it.
     pub const fn default_columns(self) -> [&'static str; 2] {
         match self {
             Self::Id => ["id", "id"],
@@ -96,12 +103,14 @@ pub enum RoleSource {
     Missing,
 }
 
-/// The column layout of an outbox table's rows. It can change with each Relation message of pgoutput.
+/// The column layout of an outbox table's rows. It can change with each Relation message of
+/// pgoutput.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// The schema of the configured table. It is empty for logical messages.
     pub schema: String,
-    /// The name of the configured table, which for a partition is the root table. For logical messages, it is their prefix.
+    /// The name of the configured table, which for a partition is the root table. For logical
+    /// messages, it is their prefix.
     pub table: String,
     /// Columns in the order of the row's values.
     pub columns: Vec<Column>,
@@ -109,10 +118,11 @@ pub struct Shape {
     pub roles: [RoleSource; 5],
     /// The index of the `created_at` timestamp column, if there is one.
     pub created_at: Option<usize>,
-    /// The index of the column that [`receipt_time_column`] has chosen. The choice has no effect on
-    /// the message that is sent.
+    /// The index of the column that [`receipt_time_column`] has chosen. The choice has no effect
+    /// on the message that is sent.
     pub receipt_time: Option<usize>,
-    /// The catalog's details for each of `columns`, such as its default. It is empty if the catalog was not consulted.
+    /// The catalog's details for each of `columns`, such as its default. It is empty if the
+    /// catalog was not consulted.
     pub declarations: Vec<Declaration>,
     /// How the configured names relate to `columns`, if a migration has changed those.
     pub bindings: ColumnBindings,
@@ -134,7 +144,8 @@ impl Shape {
         self.columns.iter().position(|column| column.type_oid == type_oid)
     }
 
-    /// Returns the index of the column that the configuration means by `name`, even if it has been renamed.
+    /// Returns the index of the column that the configuration means by `name`, even if it has been
+    /// renamed.
     pub fn column_index(&self, name: &str) -> Option<usize> {
         self.bindings.find(&self.columns, name)?.column_index()
     }
@@ -150,13 +161,14 @@ pub struct OutboxEvent {
 }
 
 impl OutboxEvent {
-    /// Copies the event into a buffer of its own, so that the copy does not keep the whole read buffer alive.
+    /// Copies the event into a buffer of its own, so that the copy does not keep the whole read
+    /// buffer alive.
     pub fn deep_copy(&self) -> Self {
         Self { shape: Arc::clone(&self.shape), tuple: self.tuple.deep_copy() }
     }
 
-    /// Returns the row's value for `role`. Returns `None` if it is NULL, has no column, was too large to be kept, or is an
-    /// unchanged TOAST value, which pgoutput does not send.
+    /// Returns the row's value for `role`. Returns `None` if it is NULL, has no column, was too
+    /// large to be kept, or is an unchanged TOAST value, which pgoutput does not send.
     pub fn text(&self, role: Role) -> Option<&[u8]> {
         match self.shape.role(role) {
             RoleSource::Literal(text) => Some(text),
@@ -169,17 +181,20 @@ impl OutboxEvent {
     }
 }
 
-/// The OIDs of the built-in PostgreSQL types that the relay distinguishes (from `pg_type.dat`), and four pseudo-types.
+/// The OIDs of the built-in PostgreSQL types that the relay distinguishes (from `pg_type.dat`), and
+/// four pseudo-types.
 pub mod types {
-    // The first four are the relay's own pseudo-types, for the columns of rows that a source builds itself. PostgreSQL has
-    // no types with these OIDs.
+    // The first four are the relay's own pseudo-types, for the columns of rows that a source builds
+    // itself. PostgreSQL has no types with these OIDs.
     /// Raw binary data. In contrast, a `bytea` arrives in hexadecimal.
     pub const BYTES: u32 = 1;
-    /// A list of names with binary values, such as headers, in the encoding of [`pairs`](super::pairs).
+    /// A list of names with binary values, such as headers, in the encoding of
+    /// [`pairs`](super::pairs).
     pub const PAIRS: u32 = 2;
     /// The headers that the source adds to every message, encoded like [`PAIRS`].
     pub const SOURCE_HEADERS: u32 = 3;
-    /// A column in which the source explains why a row is malformed and cannot be delivered. It is NULL for a valid row.
+    /// A column in which the source explains why a row is malformed and cannot be delivered. It is
+    /// NULL for a valid row.
     pub const DEFECT: u32 = 4;
 
     pub const BOOL: u32 = 16;
@@ -203,7 +218,8 @@ pub mod types {
     pub const UUID: u32 = 2950;
     pub const JSONB: u32 = 3802;
 
-    /// Returns the OID of the type that has this name in `pg_catalog`, or `None` if the relay does not know it.
+    /// Returns the OID of the type that has this name in `pg_catalog`, or `None` if the relay does
+    /// not know it.
     pub fn by_name(name: &str) -> Option<u32> {
         match name {
             "bool" => Some(BOOL),

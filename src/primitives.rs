@@ -1,11 +1,15 @@
-//! This folder has the small building blocks that every other module may use. It uses no other folder of the crate.
+//! This folder has the small building blocks that every other module may use. It uses no other
+//! folder of the crate.
 //!
 //! - `lsn` defines PostgreSQL's log sequence number, and `timestamp` a wall-clock time in UTC.
-//! - `clock` pairs the monotonic and the wall-clock time, for state machines that must not read a clock themselves.
+//! - `clock` pairs the monotonic and the wall-clock time, for state machines that must not read a
+//!   clock themselves.
 //! - `unit` parses and formats durations and sizes, such as `30s` and `8MiB`.
 //! - `host` returns the machine's host name.
-//! - `terminal` escapes untrusted text before it is printed, and `shell` quotes the commands that an operator will paste.
-//! - `advice` pairs a problem with its fix, and formats the `pgoutbox` commands that a fix recommends.
+//! - `terminal` escapes untrusted text before it is printed, and `shell` quotes the commands that
+//!   an operator will paste.
+//! - `advice` pairs a problem with its fix, and formats the `pgoutbox` commands that a fix
+//!   recommends.
 //! - `failure` defines the common error type, which says whether to retry, halt or exit.
 //! - `sabotage` injects deliberate bugs and crashes in test builds.
 //! - `backoff` computes the delays between retries.
@@ -13,7 +17,8 @@
 //! - `log_limit` limits how often a recurring message is logged.
 //! - `window` limits the memory of the events that are read but not settled.
 //! - `metrics` defines the Prometheus metrics.
-//! - `special_text` generates strings full of quotes and control characters, for the property tests of escaping.
+//! - `special_text` generates strings full of quotes and control characters, for the property tests
+//!   of escaping.
 //! - `span` carries OpenTelemetry spans from the core to the exporter.
 
 pub mod lsn;

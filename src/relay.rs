@@ -1,4 +1,5 @@
-//! The relay moves events from a backend's ordered stream to the sinks, and confirms the position up to which they are settled.
+//! The relay moves events from a backend's ordered stream to the sinks, and confirms the position
+//! up to which they are settled.
 //!
 //! ```text
 //!  supervisor   starts the sinks once; opens the backend, runs a session, backs off, reopens
@@ -6,8 +7,8 @@
 //!      └── core `step(now, input, &mut effects)`: synchronous, deterministic, and simulated in tests
 //! ```
 //!
-//! This folder depends on no particular database. A database's backend implements the contracts in [`backend`], [`source`],
-//! [`store`] and [`resend`].
+//! This folder depends on no particular database. A database's backend implements the contracts in
+//! [`backend`], [`source`], [`store`] and [`resend`].
 //!
 //! | Other module | Responsibility |
 //! |---|---|

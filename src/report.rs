@@ -1,5 +1,5 @@
-//! Defines the results of checks, commands and monitors. Every backend reports them with these types, so that the command
-//! line and the status can show them without knowing the database.
+//! Defines the results of checks, commands and monitors. Every backend reports them with these
+//! types, so that the command line and the status can show them without knowing the database.
 //!
 //! | Module | Describes |
 //! |---|---|

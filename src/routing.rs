@@ -1,10 +1,12 @@
 //! Turns an outbox event into a message for one sink: its destination, key, value and headers.
 //!
-//! The core and the commands use this folder through the [`Router`]. The first matching route of the configuration wins.
-//! The message is built from the row and its transaction, and never from a clock, so that duplicates are identical.
+//! The core and the commands use this folder through the [`Router`]. The first matching route of
+//! the configuration wins. The message is built from the row and its transaction, and never from a
+//! clock, so that duplicates are identical.
 //!
-//! Routing an event returns [`Routed`]: the event has a message, is dropped, or is [`Undeliverable`]. A command that searches the broker
-//! for an event only *locates* it, which returns [`Located`]: its [`MessageLocation`] has just the parts needed to find the message.
+//! Routing an event returns [`Routed`]: the event has a message, is dropped, or is
+//! [`Undeliverable`]. A command that searches the broker for an event only *locates* it, which
+//! returns [`Located`]: its [`MessageLocation`] has just the parts needed to find the message.
 //!
 //! The submodules share these terms:
 //!
@@ -28,13 +30,15 @@
 //!                          OutboxEvent ──────────────────▼──▶ RoutedEvent
 //! ```
 //!
-//! Once a destination's name is cached, routing an event to it allocates nothing, because the message shares the row's
-//! buffer. Only the features that build new text allocate: Kafka Connect's converters, JSON objects that wrap the
-//! payload, and placeholders for a JSON member or for metadata, such as `${payload.id}` and `${@lsn}`.
+//! Once a destination's name is cached, routing an event to it allocates nothing, because the
+//! message shares the row's buffer. Only the features that build new text allocate: Kafka Connect's
+//! converters, JSON objects that wrap the payload, and placeholders for a JSON member or for
+//! metadata, such as `${payload.id}` and `${@lsn}`.
 //!
 //! These submodules select a route and define the result:
 //!
-//! - `router` is the entry point. `routes` finds the first route that matches a row, and `route` implements one route.
+//! - `router` is the entry point. `routes` finds the first route that matches a row, and `route`
+//!   implements one route.
 //! - `event` defines the result, a [`RoutedEvent`], and `error` the reasons why an event cannot be
 //!   routed.
 //! - `ordering` extracts an event's ordering key from its row, and hashes it.
@@ -49,16 +53,21 @@
 //! These build the parts of a message:
 //!
 //! - `target` computes the destination and the message key.
-//! - `message` builds the value, timestamp and partition. `time` takes that timestamp from the commit or from a column.
+//! - `message` builds the value, timestamp and partition. `time` takes that timestamp from the
+//!   commit or from a column.
 //! - `json` builds a value from the JSON template in a route's `value` setting.
-//! - `headers_from` adds the headers that a column lists, and `trace_context` copies W3C tracing headers from a column.
-//! - `cloudevents` formats a message as a CloudEvent, and `connect` encodes it as Kafka Connect's converters do.
+//! - `headers_from` adds the headers that a column lists, and `trace_context` copies W3C tracing
+//!   headers from a column.
+//! - `cloudevents` formats a message as a CloudEvent, and `connect` encodes it as Kafka Connect's
+//!   converters do.
 //! - `schemas` holds a route's JSON Schema and Avro settings, and encodes keys and values in Avro.
 //!
 //! These derive another message from a routed event:
 //!
-//! - `dead_letter` addresses a rejected event to the dead-letter destination, with headers that give the reason.
-//! - `resent` adds the header that identifies an event of a resend, and can redirect it to another destination.
+//! - `dead_letter` addresses a rejected event to the dead-letter destination, with headers that
+//!   give the reason.
+//! - `resent` adds the header that identifies an event of a resend, and can redirect it to another
+//!   destination.
 
 mod cloudevents;
 mod connect;

@@ -1,7 +1,8 @@
-//! Encodes payloads as Avro, validates them against JSON Schemas, and keeps the loaded versions of each schema.
+//! Encodes payloads as Avro, validates them against JSON Schemas, and keeps the loaded versions of
+//! each schema.
 //!
-//! `config` and `net::registry` supply the schemas, and `routing` applies them to events. Nothing here reads a file
-//! or opens a connection.
+//! `config` and `net::registry` supply the schemas, and `routing` applies them to events. Nothing
+//! here reads a file or opens a connection.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -59,8 +60,8 @@ const MAX_REFERENCES: usize = 100;
 /// The maximum total size of a schema and its references.
 const MAX_SCHEMA_BYTES: usize = 1 << 20;
 
-/// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of making the payload invalid,
-/// if the schema has no field that can hold it.
+/// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of
+/// making the payload invalid, if the schema has no field that can hold it.
 #[derive(Clone, Copy, Debug, Default)]
 #[cfg_attr(not(feature = "schemas"), expect(dead_code, reason = "only the encoder reads them"))]
 pub struct OptionalMembers {
@@ -73,13 +74,15 @@ pub struct OptionalMembers {
 /// The source text of a schema and of the documents that it refers to.
 #[derive(Clone, Debug, Default)]
 pub struct SchemaTexts {
-    /// The name and text of each document, beginning with the root schema. Relative `$ref`s resolve against the names.
+    /// The name and text of each document, beginning with the root schema. Relative `$ref`s
+    /// resolve against the names.
     documents: Vec<(String, String)>,
 }
 
 impl SchemaTexts {
-    /// Adds a document without its byte order mark. The first one is the root schema, and the others are its
-    /// references. Fails if there are too many documents, or if they are too large.
+    /// Adds a document without its byte order mark. The first one is the root schema, and the
+    /// others are its references. Fails if there are too many documents, or if they are too
+    /// large.
     pub fn add(&mut self, name: &str, text: &str) -> Result<(), String> {
         self.documents.push((name.to_owned(), text.trim_start_matches('\u{feff}').to_owned()));
         // The root schema does not count as a reference.
@@ -99,8 +102,8 @@ impl SchemaTexts {
         self.documents.iter().any(|(known, _)| known == name)
     }
 
-    /// Parses every document, and returns it with its name. `preprocess` first turns the text into strict JSON, for
-    /// example by removing comments.
+    /// Parses every document, and returns it with its name. `preprocess` first turns the text into
+    /// strict JSON, for example by removing comments.
     #[cfg(feature = "schemas")]
     fn parse_all(
         &self,

@@ -23,12 +23,15 @@
 //! - `kafka`, `rabbitmq`, `http`, `nats` and `stdout`, which each implement a sink;
 //! - `amazon`, which implements the SQS and SNS sinks;
 //! - `null`, a sink for benchmarks and tests, which discards every event;
-//! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or batch;
+//! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per
+//!   event or batch;
 //! - `mailbox`, the queue that carries a sink's reports to the relay;
 //! - `start`, which starts the configured sinks, either for delivery or in a test start;
 //! - `broker_wait`, which says how long a start waits for the broker;
-//! - `fault`, which compares startup failures, so that a reload can tell a new failure from an existing one;
-//! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes them would.
+//! - `fault`, which compares startup failures, so that a reload can tell a new failure from an
+//!   existing one;
+//! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes
+//!   them would.
 
 #[cfg(test)]
 mod pasted;
@@ -61,8 +64,8 @@ pub use fault::SinkFault;
 pub use kafka::ClusterIdentity;
 pub use mailbox::Mailbox;
 
-/// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure counts as transient
-/// if the sink is about to declare such a queue.
+/// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure
+/// counts as transient if the sink is about to declare such a queue.
 pub const NO_ROUTE: &str = "NO_ROUTE";
 
 /// Identifies a *delivery*, which is one event that is to be sent to one sink. The relay assigns
@@ -83,10 +86,11 @@ pub struct Lane(pub u64);
 pub enum LaneLimit {
     /// There is no limit, because the sink writes all events in the order in which it gets them.
     Unlimited,
-    /// A lane starts with one event in flight. The [`Pace`], which the sink sets with [`Report::Reset`], says whether the
-    /// lane may have more after its first acknowledgement.
+    /// A lane starts with one event in flight. The [`Pace`], which the sink sets with
+    /// [`Report::Reset`], says whether the lane may have more after its first acknowledgement.
     SlowStart,
-    /// The limit is this number, at least 1. Each ordering key has a lane, which the relay discards when it is empty.
+    /// The limit is this number, at least 1. Each ordering key has a lane, which the relay discards
+    /// when it is empty.
     Fixed(usize),
 }
 
@@ -110,20 +114,22 @@ pub enum Outcome {
     /// events of its lane. Only a sink that has a lane per ordering key ([`LaneLimit::Fixed`]) may
     /// report this.
     Returned(Failure),
-    /// The broker does not have the event, and an immediate retry would not help. The failure's class says whether the
-    /// event itself is at fault.
+    /// The broker does not have the event, and an immediate retry would not help. The failure's
+    /// class says whether the event itself is at fault.
     Rejected(Failure),
 }
 
 /// The current limit on the events in flight per lane, for a sink with [`LaneLimit::SlowStart`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// A lane has one event in flight until its first acknowledgement, and then as many as there is room for.
+    /// A lane has one event in flight until its first acknowledgement, and then as many as there is
+    /// room for.
     ///
     /// A Kafka broker accepts any first sequence number from a new producer, so a second batch
     /// could otherwise overtake a rejected first one.
     SlowStart,
-    /// A lane always has at most one event in flight, so that a rejection identifies the event that caused it.
+    /// A lane always has at most one event in flight, so that a rejection identifies the event that
+    /// caused it.
     OneByOne,
 }
 
@@ -131,24 +137,29 @@ pub enum Pace {
 #[derive(Clone, Debug)]
 pub enum Report {
     Outcome(DeliveryId, Outcome),
-    /// The next reports, as many as this number, are the outcomes of one request, which counts once in the relay's limits and
-    /// circuit breakers. An outcome without this announcement had a request of its own. See [`Report::of_request`].
+    /// The next reports, as many as this number, are the outcomes of one request, which counts once
+    /// in the relay's limits and circuit breakers. An outcome without this announcement had a
+    /// request of its own. See [`Report::of_request`].
     Batch(usize),
-    /// The sink has given up all its deliveries in flight, for example because it has replaced its Kafka producers. The relay
-    /// must enqueue again, in order and at this pace, every delivery that was neither acknowledged nor rejected. If there is
-    /// none, only the pace changes. With [`LaneLimit::SlowStart`], each lane starts again with one event in flight.
+    /// The sink has given up all its deliveries in flight, for example because it has replaced its
+    /// Kafka producers. The relay must enqueue again, in order and at this pace, every delivery
+    /// that was neither acknowledged nor rejected. If there is none, only the pace changes.
+    /// With [`LaneLimit::SlowStart`], each lane starts again with one event in flight.
     ///
-    /// The broker may already have stored the deliveries that were given up, unless a preceding [`Report::Withdrawn`] named them.
+    /// The broker may already have stored the deliveries that were given up, unless a preceding
+    /// [`Report::Withdrawn`] named them.
     Reset(Pace),
     /// The broker does not have these deliveries, and will never receive them. A reset follows.
     Withdrawn(Vec<DeliveryId>),
     /// The sink has room again, after [`SinkClient::enqueue`] declined an event.
     Room,
-    /// The relay must call [`SinkClient::lane`] again for the events that wait in this lane, because the answer may have
-    /// changed. For example, a topic's partitions have become known, or the topic accepts events again.
+    /// The relay must call [`SinkClient::lane`] again for the events that wait in this lane,
+    /// because the answer may have changed. For example, a topic's partitions have become
+    /// known, or the topic accepts events again.
     Relane(Lane),
-    /// A destination, or with `None` the whole sink, accepts no events. This replaces an earlier report for the same
-    /// destination. The failure's class says whether that blocks or halts the relay.
+    /// A destination, or with `None` the whole sink, accepts no events. This replaces an earlier
+    /// report for the same destination. The failure's class says whether that blocks or halts
+    /// the relay.
     Blocked {
         destination: Option<String>,
         failure: Failure,
@@ -156,8 +167,9 @@ pub enum Report {
     Unblocked {
         destination: Option<String>,
     },
-    /// A Kafka partition of `destination` has stopped acknowledging its events. The relay opens the circuit breaker of the
-    /// partition's lane, and so holds further events back, until the partition's next acknowledgement.
+    /// A Kafka partition of `destination` has stopped acknowledging its events. The relay opens the
+    /// circuit breaker of the partition's lane, and so holds further events back, until the
+    /// partition's next acknowledgement.
     Stalled {
         lane: Lane,
         destination: String,
@@ -166,7 +178,8 @@ pub enum Report {
 }
 
 impl Report {
-    /// Builds the reports for the outcomes of one request. They must enter the mailbox in one call of [`Mailbox::put_all`].
+    /// Builds the reports for the outcomes of one request. They must enter the mailbox in one call
+    /// of [`Mailbox::put_all`].
     pub fn of_request(outcomes: Vec<(DeliveryId, Outcome)>) -> impl Iterator<Item = Self> {
         let announcement = (outcomes.len() > 1).then_some(Self::Batch(outcomes.len()));
         let outcomes = outcomes.into_iter().map(|(id, outcome)| Self::Outcome(id, outcome));
@@ -181,25 +194,27 @@ pub type Sink = Box<dyn SinkClient>;
 pub struct TestStartDetails {
     /// Descriptions of the missing broker objects that `pgoutbox run` would create.
     pub missing: Vec<String>,
-    /// The largest message body that the broker accepts, if that limit is the same for all destinations.
+    /// The largest message body that the broker accepts, if that limit is the same for all
+    /// destinations.
     pub max_body_bytes: Option<usize>,
     pub warnings: Vec<Failure>,
-    /// Limitations of the broker's deployment that affect every destination. They are shown as notes, not as warnings.
+    /// Limitations of the broker's deployment that affect every destination. They are shown as
+    /// notes, not as warnings.
     pub notes: Vec<Failure>,
 }
 
 /// A running sink.
 pub trait SinkClient: Debug + Send + Sync {
-    /// Returns the event's lane, and whether events of that lane may be enqueued now. By default each ordering key is a
-    /// lane, as is each event without one.
+    /// Returns the event's lane, and whether events of that lane may be enqueued now. By default
+    /// each ordering key is a lane, as is each event without one.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let hash_of_id = || foldhash::fast::FixedState::default().hash_one(&event.id);
         let is_open = true;
         (Lane(event.ordering_key.unwrap_or_else(hash_of_id)), is_open)
     }
 
-    /// Whether a new assignment of events to lanes is pending, because a topic's partition count has changed. The old
-    /// one stays in use until [`SinkClient::adopt_new_lanes`].
+    /// Whether a new assignment of events to lanes is pending, because a topic's partition count
+    /// has changed. The old one stays in use until [`SinkClient::adopt_new_lanes`].
     fn has_new_lanes(&self) -> bool {
         false
     }
@@ -224,20 +239,22 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// Switches to the pending assignment of events to lanes. Call it only just before all unconfirmed events are
-    /// enqueued again from the beginning. Otherwise, an event could arrive after later ones of its key.
+    /// Switches to the pending assignment of events to lanes. Call it only just before all
+    /// unconfirmed events are enqueued again from the beginning. Otherwise, an event could
+    /// arrive after later ones of its key.
     fn adopt_new_lanes(&mut self) {}
 
     fn lane_limit(&self) -> LaneLimit;
 
-    /// Returns the sink's limit on events in flight, if it has one, which the relay shares among destinations. Such a
-    /// sink must have `LaneLimit::Fixed(1)`.
+    /// Returns the sink's limit on events in flight, if it has one, which the relay shares among
+    /// destinations. Such a sink must have `LaneLimit::Fixed(1)`.
     fn concurrency(&self) -> Option<usize> {
         None
     }
 
-    /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The relay enqueues up to this many
-    /// events of one destination and then calls [`SinkClient::end_batch`]. The sink sends them apart from all others, and reports
+    /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The
+    /// relay enqueues up to this many events of one destination and then calls
+    /// [`SinkClient::end_batch`]. The sink sends them apart from all others, and reports
     /// their outcomes with [`Report::of_request`].
     fn batch_size(&self) -> usize {
         1
@@ -263,33 +280,38 @@ pub trait SinkClient: Debug + Send + Sync {
     /// wait, for example because these deliveries fill its window.
     fn withdraw_stalled(&mut self) {}
 
-    /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there is no room now, in
-    /// which case a [`Report::Room`] or [`Report::Reset`] follows.
+    /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there
+    /// is no room now, in which case a [`Report::Room`] or [`Report::Reset`] follows.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool;
 
-    /// Signals that the relay has no more events to enqueue for now, so that the sink can send those it has buffered.
+    /// Signals that the relay has no more events to enqueue for now, so that the sink can send
+    /// those it has buffered.
     fn end_batch(&mut self) {}
 
-    /// Ends every backoff, because an operator has fixed something. The relay then enqueues the events to retry.
+    /// Ends every backoff, because an operator has fixed something. The relay then enqueues the
+    /// events to retry.
     fn cancel_backoff(&mut self) {}
 
-    /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
-    /// the client will transmit none of them again; the broker can still store what was transmitted before.
+    /// Withdraws all deliveries from the client, so that they can be parked or skipped. A
+    /// [`Report::Reset`] follows once the client will transmit none of them again; the broker
+    /// can still store what was transmitted before.
     ///
-    /// The relay calls this only if the whole sink is unreachable or blocked, or is paused between sessions. The sink then accepts
-    /// nothing until the broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
+    /// The relay calls this only if the whole sink is unreachable or blocked, or is paused between
+    /// sessions. The sink then accepts nothing until the broker answers again, when it reports
+    /// [`Report::Room`]. A sink that holds no deliveries does nothing.
     fn withdraw_all(&mut self) {}
 
     fn test_start_details(&self) -> TestStartDetails {
         TestStartDetails::default()
     }
 
-    /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may or may not have the
-    /// events that it has not acknowledged by then.
+    /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may
+    /// or may not have the events that it has not acknowledged by then.
     fn stop(self: Box<Self>, _grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }
 
-/// How often `pgoutbox recover` has requested a table's processed rows again, by schema and then by table name.
+/// How often `pgoutbox recover` has requested a table's processed rows again, by schema and then by
+/// table name.
 pub type Recoveries = BTreeMap<String, BTreeMap<String, u32>>;

@@ -1,7 +1,9 @@
-//! Runs each fuzz target on its seed inputs, and on randomly corrupted and truncated versions of them.
+//! Runs each fuzz target on its seed inputs, and on randomly corrupted and truncated versions of
+//! them.
 //!
-//! The targets are the parsers of external input. Each must accept or reject any input without panicking, and without
-//! allocating memory for an unchecked length field. `make fuzz` runs the same targets for longer.
+//! The targets are the parsers of external input. Each must accept or reject any input without
+//! panicking, and without allocating memory for an unchecked length field. `make fuzz` runs the
+//! same targets for longer.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets the unexpected shall end there")]
 
@@ -16,7 +18,8 @@ use pgoutbox::internals::fuzz;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-/// The limit on one allocation. It is far above the size of any input, but below what a corrupt length can request.
+/// The limit on one allocation. It is far above the size of any input, but below what a corrupt
+/// length can request.
 const MAX_ALLOCATION_BYTES: usize = 1024 * 1024;
 const CASES_PER_TARGET: u32 = 1000;
 
@@ -61,7 +64,8 @@ unsafe impl GlobalAlloc for MeasuringAllocator {
 #[global_allocator]
 static ALLOCATOR: MeasuringAllocator = MeasuringAllocator;
 
-/// Runs `parse` on the target's seed inputs, and then on mutations of them. Panics if it allocates too much at once.
+/// Runs `parse` on the target's seed inputs, and then on mutations of them. Panics if it allocates
+/// too much at once.
 fn run_fuzz_target(target: &str, parse: fn(&[u8])) {
     let inputs = seed_inputs(target);
     let parse_within_limit = |input: &[u8]| {
@@ -95,7 +99,8 @@ fn run_fuzz_target(target: &str, parse: fn(&[u8])) {
     result.unwrap_or_else(|failed| panic!("{target}: {failed}"));
 }
 
-/// Reads the target's seed files. Each line of `fuzz/targets` has a target's name, followed by its seed folders.
+/// Reads the target's seed files. Each line of `fuzz/targets` has a target's name, followed by its
+/// seed folders.
 fn seed_inputs(target: &str) -> Vec<Bytes> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let targets = fs::read_to_string(root.join("fuzz/targets")).unwrap();
@@ -126,7 +131,8 @@ macro_rules! targets {
 
 targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro amazon_response);
 
-/// Compiles and runs a test of the patch to librdkafka, which is written in C, and returns what it has printed.
+/// Compiles and runs a test of the patch to librdkafka, which is written in C, and returns what it
+/// has printed.
 fn run_test_of_patch(name: &str) -> String {
     let mut make = Command::new("make");
     make.args(["-f", "patch/Makefile", name]).env_remove("MAKEFLAGS").current_dir(env!("OUT_DIR"));

@@ -1,15 +1,18 @@
-//! Measures what the background audit and `pgoutbox trace` cost once there are many old rows and receipts. These are the
-//! benchmarks `audit/…`.
+//! Measures what the background audit and `pgoutbox trace` cost once there are many old rows and
+//! receipts. These are the benchmarks `audit/…`.
 //!
-//! `insert_rows_sql` takes a table, a number of rows, the rows per transaction, and an SQL expression for the payload, which can
-//! use the row's number `n`. `SEQ_AND_XID_COLUMNS` adds an identity column `seq`, which counts from 1, and a transaction ID.
+//! `insert_rows_sql` takes a table, a number of rows, the rows per transaction, and an SQL
+//! expression for the payload, which can use the row's number `n`. `SEQ_AND_XID_COLUMNS` adds an
+//! identity column `seq`, which counts from 1, and a transaction ID.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +45,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 async fn init_relay(bench: &Bench, table: &str) -> (Settings, Topics) {
     let table = table.to_owned();
     let slot = unique_name();
-    // A `Workload` normally describes a backlog. `relay_settings` reads only its table and its publication, so the transaction
-    // size and the end LSN are placeholders.
+    // A `Workload` normally describes a backlog. `relay_settings` reads only its table and its
+    // publication, so the transaction size and the end LSN are placeholders.
     let workload = Workload {
         rows_per_transaction: 1,
         publication: table.clone(),
@@ -65,12 +68,13 @@ async fn deliver_pending_rows(settings: &Settings) {
     relay.terminate().await;
 }
 
-/// Reports how many blocks one audit round reads for a single new row of a partitioned table. The table already has `3 *
-/// bench.rows` audited rows. The reference is the table's size in blocks.
+/// Reports how many blocks one audit round reads for a single new row of a partitioned table. The
+/// table already has `3 * bench.rows` audited rows. The reference is the table's size in blocks.
 async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
     let rows_per_partition = bench.rows * 3 / TABLE_PARTITIONS;
-    // Remove the primary key on `id`, because a partitioned table's primary key must include the partition key.
+    // Remove the primary key on `id`, because a partitioned table's primary key must include the
+    // partition key.
     let create_table =
         create_table_sql_with("audited", SEQ_AND_XID_COLUMNS).replace("PRIMARY KEY", "");
     sql.run(&(create_table + " PARTITION BY RANGE (seq)")).await;
@@ -88,8 +92,8 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     }
 
     let (settings, topics) = init_relay(bench, "audited").await;
-    // `audit_budget` limits how much the audit may read over time. With the default, the large first round would postpone the
-    // second round, which is the measured one.
+    // `audit_budget` limits how much the audit may read over time. With the default, the large
+    // first round would postpone the second round, which is the measured one.
     let settings = settings.with("source.postgres.audit_budget", "1000GiB");
     let sum_over_partitions = |expression: &str| {
         format!(
@@ -105,7 +109,8 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
         sql.run(&insert_rows_sql("audited", rows, rows_per_transaction, "to_jsonb(n)")).await;
         deliver_pending_rows(&settings).await;
 
-        // The first audit round begins a minute after the start, so it is not included in `blocks_before`.
+        // The first audit round begins a minute after the start, so it is not included in
+        // `blocks_before`.
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
         let blocks_before = query_number(bench, &blocks_read_query).await;
@@ -135,8 +140,8 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     topics.delete("bench").await;
 }
 
-/// Times `pgoutbox trace` for a key and for a deleted row, with a week of receipts at four writes per second. The
-/// reference is the search for an unknown ID, which reads all receipts once.
+/// Times `pgoutbox trace` for a key and for a deleted row, with a week of receipts at four writes
+/// per second. The reference is the search for an unknown ID, which reads all receipts once.
 ///
 /// `drop_created_at` is the SQL that removes that column from `table`, or is empty to keep it.
 async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at: &str) {
@@ -144,8 +149,9 @@ async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_cre
     sql.run(&format!("{}; {drop_created_at}", create_table_sql_with(table, SEQ_AND_XID_COLUMNS)))
         .await;
 
-    // Write the rows of the key `old` before the relay exists. They get no receipts, so `trace` cannot end its search early,
-    // and reports them as `unknown`. At intervals of 8 hours, 20 rows span almost the whole week.
+    // Write the rows of the key `old` before the relay exists. They get no receipts, so `trace`
+    // cannot end its search early, and reports them as `unknown`. At intervals of 8 hours, 20
+    // rows span almost the whole week.
     let old_rows = 20;
     let rows_per_transaction = 1;
     sql.run(&insert_rows_sql(table, old_rows, rows_per_transaction, "'1'")).await;
@@ -175,7 +181,8 @@ async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_cre
         sql.value(&format!("DELETE FROM {table} WHERE payload = '2' RETURNING id")).await.unwrap();
     deliver_pending_rows(&settings).await;
 
-    // This returns the command's median duration, and checks that it reports `count` events in `state`.
+    // This returns the command's median duration, and checks that it reports `count` events in
+    // `state`.
     let trace_seconds = |arguments: &str, state: &str, count: usize| {
         let run = |_| {
             let began = Instant::now();

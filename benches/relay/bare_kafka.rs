@@ -1,5 +1,6 @@
-//! Implements the child process `produce`, which generates events in memory and sends them to Kafka at a constant rate.
-//! It uses no database, and is the baseline with which the benchmarks `steady/…` compare the relay.
+//! Implements the child process `produce`, which generates events in memory and sends them to Kafka
+//! at a constant rate. It uses no database, and is the baseline with which the benchmarks
+//! `steady/…` compare the relay.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,8 +16,9 @@ use crate::usage::CpuUsage;
 
 const KEY_COUNT: u64 = 10_000;
 
-/// Runs `produce BROKERS TOPIC RATE SECONDS`, where the rate is in events per second. The producer is idempotent, like
-/// the relay's. Returns its CPU usage per event as JSON, not counting a warm-up that precedes the `SECONDS`.
+/// Runs `produce BROKERS TOPIC RATE SECONDS`, where the rate is in events per second. The producer
+/// is idempotent, like the relay's. Returns its CPU usage per event as JSON, not counting a warm-up
+/// that precedes the `SECONDS`.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [brokers, topic, rate, seconds] = arguments else {
         panic!("produce BROKERS TOPIC RATE SECONDS")
@@ -42,8 +44,9 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             usage_after_warm_up = Some(CpuUsage::of(std::process::id()));
         }
 
-        // The consumer measures the latency from the time in the member `at`. `WRITE_TIME_FIELD` is that member's quoted name and
-        // colon. The 352 digits of `text` pad the payload to about 400 bytes.
+        // The consumer measures the latency from the time in the member `at`. `WRITE_TIME_FIELD` is
+        // that member's quoted name and colon. The 352 digits of `text` pad the payload to
+        // about 400 bytes.
         let payload = format!(
             "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{number:0>352}\"}}",
             unix_micros_now()

@@ -1,7 +1,9 @@
-//! Implements the child process `publish`, which generates events in memory and sends them to RabbitMQ. It is the
-//! reference of the benchmarks `rabbitmq/…`, so it limits its unconfirmed messages as the relay does, in total and per key.
+//! Implements the child process `publish`, which generates events in memory and sends them to
+//! RabbitMQ. It is the reference of the benchmarks `rabbitmq/…`, so it limits its unconfirmed
+//! messages as the relay does, in total and per key.
 //!
-//! A *row* is the sequence number of a generated event. Its ordering key is that number modulo the number of keys.
+//! A *row* is the sequence number of a generated event. Its ordering key is that number modulo the
+//! number of keys.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,9 +25,9 @@ const MAX_UNCONFIRMED_MESSAGES: usize = 1000;
 /// The size of the relay's window, which is the default of `source.postgres.window.events`.
 const MAX_READ_AHEAD_ROWS: u64 = 15_000;
 
-/// Runs `publish URL KEYS LIMIT RATE HAS_IDS`. `KEYS` is the number of ordering keys, and `LIMIT` the maximum of
-/// unconfirmed messages for each. `RATE` is in events per second, and 0 is unlimited. If `HAS_IDS` is 1, each routing key
-/// ends with the event's ID.
+/// Runs `publish URL KEYS LIMIT RATE HAS_IDS`. `KEYS` is the number of ordering keys, and `LIMIT`
+/// the maximum of unconfirmed messages for each. `RATE` is in events per second, and 0 is
+/// unlimited. If `HAS_IDS` is 1, each routing key ends with the event's ID.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, numbers @ ..] = arguments else { panic!("no URL") };
     let numbers: Vec<u64> = numbers.iter().map(|it| it.parse().unwrap()).collect();
@@ -35,8 +37,8 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     runtime.block_on(publish_all(url, scheduler, rate, routes_by_id == 1))
 }
 
-/// Publishes for the warm-up and the measured period. Returns JSON with the events per second, the CPU microseconds per
-/// event, and the mean milliseconds from an event's due time to its confirm.
+/// Publishes for the warm-up and the measured period. Returns JSON with the events per second, the
+/// CPU microseconds per event, and the mean milliseconds from an event's due time to its confirm.
 async fn publish_all(
     url: &str,
     mut scheduler: RowScheduler,
@@ -87,7 +89,8 @@ async fn publish_all(
     })
 }
 
-/// Publishes the message that the relay would build for `row`, and returns `row` once the broker has confirmed it.
+/// Publishes the message that the relay would build for `row`, and returns `row` once the broker
+/// has confirmed it.
 async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
     let id = Uuid::new_v4().to_string();
     let key = if routes_by_id { format!("{ROUTING_KEY}.{id}") } else { ROUTING_KEY.to_owned() };

@@ -1,19 +1,22 @@
-//! Measures the relay with a Cassandra source: the delivery of a backlog, the cost of expired rows and of empty buckets,
-//! and the rate of lightweight transactions. These are the benchmarks `cassandra/…`.
+//! Measures the relay with a Cassandra source: the delivery of a backlog, the cost of expired rows
+//! and of empty buckets, and the rate of lightweight transactions. These are the benchmarks
+//! `cassandra/…`.
 //!
-//! A *bucket* holds one minute of an outbox partition's rows. A *group* is the name under which a relay stores its
-//! offsets, so a new group reads the same rows again. The *bare* reader, which is the backlog's reference, copies the rows
-//! to Kafka without a relay.
+//! A *bucket* holds one minute of an outbox partition's rows. A *group* is the name under which a
+//! relay stores its offsets, so a new group reads the same rows again. The *bare* reader, which is
+//! the backlog's reference, copies the rows to Kafka without a relay.
 //!
-//! A `Keyspace` is a new keyspace whose outbox has the topic `orders` with four partitions. The constructors of `OutboxRow` take
-//! the row's number and then its key's number.
+//! A `Keyspace` is a new keyspace whose outbox has the topic `orders` with four partitions. The
+//! constructors of `OutboxRow` take the row's number and then its key's number.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Runs` collects results for each *build*: the current pgoutbox executable, and an older one if `BENCH_OLD` names it.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - `Runs` collects results for each *build*: the current pgoutbox executable, and an older one if
+//!   `BENCH_OLD` names it.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -55,7 +58,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
         measure_expired_history(report).await;
     }
     if report.selects_any_in("cassandra/transactions") {
-        // Compare 2,000 rows per second with 10, to show whether lightweight transactions grow with the load.
+        // Compare 2,000 rows per second with 10, to show whether lightweight transactions grow with
+        // the load.
         let (quiet_event_rate, quiet_paxos_rate) = measure_paxos_writes(10).await;
         let (busy_event_rate, busy_paxos_rate) = measure_paxos_writes(2000).await;
         report.record(
@@ -82,7 +86,8 @@ fn padded_row(n: u32, time: OffsetDateTime) -> OutboxRow {
     OutboxRow { value, ..OutboxRow::at(n, n % KEY_COUNT, time) }
 }
 
-/// Creates a Kafka topic, and runs `pgoutbox init` for a new group. The first call also creates the outbox table.
+/// Creates a Kafka topic, and runs `pgoutbox init` for a new group. The first call also creates the
+/// outbox table.
 async fn init_new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     let topics = Topics::new(&kafka_brokers(), "bench");
     topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, /* topic_settings */ &[]).await;
@@ -102,7 +107,8 @@ async fn init_new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     (settings, topics)
 }
 
-/// Writes a backlog whose rows have these `headers`, and reports the relay's rate and peak memory while it delivers them.
+/// Writes a backlog whose rows have these `headers`, and reports the relay's rate and peak memory
+/// while it delivers them.
 async fn measure_backlog(
     report: &mut Report,
     name: &str,
@@ -123,7 +129,8 @@ async fn measure_backlog(
 
     let mut bare_rates = Vec::new();
     let mut runs = Runs::empty();
-    // `measure_each_build` passes each build's executable within a `Settings`. `drain` ignores the rest of these settings.
+    // `measure_each_build` passes each build's executable within a `Settings`. `drain` ignores the
+    // rest of these settings.
     let (build, _) = init_new_group(&keyspace).await;
     for round in 0..=RUNS {
         bare_rates.push(f64::from(ROWS) / time_bare_reader(&keyspace, &buckets).await);
@@ -146,8 +153,8 @@ async fn measure_backlog(
         .record_absolute_median(&format!("{name}/memory"), "MiB", &runs, |[_, peak_mib]| *peak_mib);
 }
 
-/// Delivers the backlog in a new group, with the executable that `build` names. Returns the rows per second and the peak
-/// memory in MiB.
+/// Delivers the backlog in a new group, with the executable that `build` names. Returns the rows
+/// per second and the peak memory in MiB.
 async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
     let (mut settings, topics) = init_new_group(keyspace).await;
     settings.program.clone_from(&build.program);
@@ -161,8 +168,9 @@ async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
     [f64::from(ROWS) / seconds, memory as f64 / f64::from(1 << 20)]
 }
 
-/// Times several commands and the first delivery in a table full of expired rows, which Cassandra reads as tombstones. The
-/// group `migrated` has stored offsets that date from 1970, so all expired rows lie between those and the first live row.
+/// Times several commands and the first delivery in a table full of expired rows, which Cassandra
+/// reads as tombstones. The group `migrated` has stored offsets that date from 1970, so all expired
+/// rows lie between those and the first live row.
 async fn measure_expired_history(report: &mut Report) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
@@ -205,8 +213,9 @@ async fn measure_expired_history(report: &mut Report) {
     time_command(report, "clean", &["--keep", "1m"]);
 }
 
-/// Runs the bare reader, and returns its duration in seconds. `buckets` has the name and partition of each bucket. It reads
-/// them in prefetched pages and produces the same records as the relay, but neither merges partitions nor stores offsets.
+/// Runs the bare reader, and returns its duration in seconds. `buckets` has the name and partition
+/// of each bucket. It reads them in prefetched pages and produces the same records as the relay,
+/// but neither merges partitions nor stores offsets.
 async fn time_bare_reader(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
     let topics = Topics::new(&kafka_brokers(), "bare");
     topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, /* topic_settings */ &[]).await;
@@ -248,8 +257,8 @@ async fn time_bare_reader(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>
     seconds
 }
 
-/// Inserts `rate` rows per second for 20 s, in ten bursts per second. Returns the delivered events per second, and the
-/// node's writes to `system.paxos` per second.
+/// Inserts `rate` rows per second for 20 s, in ten bursts per second. Returns the delivered events
+/// per second, and the node's writes to `system.paxos` per second.
 async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
     let keyspace = Keyspace::create().await;
     let (settings, _) = init_new_group(&keyspace).await;
@@ -280,12 +289,14 @@ async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
     (delivered / seconds, written as f64 / seconds)
 }
 
-/// Returns the seconds from connecting until two rows are delivered that have a day of empty buckets between them.
+/// Returns the seconds from connecting until two rows are delivered that have a day of empty
+/// buckets between them.
 async fn time_empty_day() -> f64 {
     let keyspace = Keyspace::create().await;
     // This call only serves to create the outbox table.
     init_new_group(&keyspace).await;
-    // Both rows have key 0. The last argument is the row's age in seconds: a day for row 1, and a second for row 2.
+    // Both rows have key 0. The last argument is the row's age in seconds: a day for row 1, and a
+    // second for row 2.
     keyspace.insert(OutboxRow::aged(1, 0, 86_400)).await;
     keyspace.insert(OutboxRow::aged(2, 0, 1)).await;
     let (settings, _) = init_new_group(&keyspace).await;

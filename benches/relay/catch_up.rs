@@ -1,16 +1,20 @@
-//! Measures a catch-up: the delivery of the events that an outage has parked because the slot exceeded its WAL budget.
+//! Measures a catch-up: the delivery of the events that an outage has parked because the slot
+//! exceeded its WAL budget.
 //!
-//! Each result, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is the rate at which the
-//! relay delivers the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both
-//! end by checking that no event was lost, and that each key stayed in order.
+//! Each result, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is
+//! the rate at which the relay delivers the same backlog from the WAL, with `wal_budget: off`. Both
+//! runs have the same live traffic, and both end by checking that no event was lost, and that each
+//! key stayed in order.
 //!
-//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. If `BENCH_OLD` selects an older
-//! build to compare with, that build runs each catch-up too.
+//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. If
+//! `BENCH_OLD` selects an older build to compare with, that build runs each catch-up too.
 //!
-//! An `OutageFixture` has a PostgreSQL server with an outbox, a sink, and the settings of a relay between them. Its method `write`
-//! commits a number of events over a number of keys, and then writes some bytes of unrelated WAL.
+//! An `OutageFixture` has a PostgreSQL server with an outbox, a sink, and the settings of a relay
+//! between them. Its method `write` commits a number of events over a number of keys, and then
+//! writes some bytes of unrelated WAL.
 //!
-//! `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//! that moment.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -39,8 +43,9 @@ const KEY_COUNTS: [u64; 3] = [5, 100, 10_000];
 const FULL_SIZE_BENCH_ROWS: u64 = 1_000_000;
 const BACKLOG_EVENTS_PER_TRANSACTION: u64 = 100;
 
-/// How much unrelated WAL follows each transaction of a backlog that is to be parked. The relay pauses parking if the parked events
-/// would take more than a tenth of the WAL that was written during the outage.
+/// How much unrelated WAL follows each transaction of a backlog that is to be parked. The relay
+/// pauses parking if the parked events would take more than a tenth of the WAL that was written
+/// during the outage.
 const UNRELATED_WAL_BYTES_PER_TRANSACTION: u64 = 1280 * 1024;
 
 const LIVE_TRANSACTIONS_PER_SECOND: u32 = 10;
@@ -74,7 +79,8 @@ struct FinishedRun {
     sink: OutageSink,
 }
 
-/// The relay's network path to its sink. It adds [`ROUND_TRIP`], and closing its proxy causes the outage.
+/// The relay's network path to its sink. It adds [`ROUND_TRIP`], and closing its proxy causes the
+/// outage.
 struct SinkLink {
     proxy: Proxy,
     /// The second proxy, which adds the latency. It accepts connections until it is dropped.
@@ -120,8 +126,8 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
     }
 }
 
-/// Builds up a backlog during an outage, ends the outage, and times the delivery. Each run has its own PostgreSQL server.
-/// `program` is the relay's executable, or `None` for the build under test.
+/// Builds up a backlog during an outage, ends the outage, and times the delivery. Each run has its
+/// own PostgreSQL server. `program` is the relay's executable, or `None` for the build under test.
 async fn run(
     mut sink: OutageSink,
     workload: Workload,
@@ -137,8 +143,8 @@ async fn run(
     let fixture = Box::pin(OutageFixture::new(Server::Newest, sink, source)).await;
     let mut link = SinkLink::start(&fixture.sink).await;
 
-    // `with_short_waits` makes the relay park held events after 1 s. That needs a build with the test feature `sabotage`. Any
-    // other build waits the usual 30 s.
+    // `with_short_waits` makes the relay park held events after 1 s. That needs a build with the
+    // test feature `sabotage`. Any other build waits the usual 30 s.
     let mut settings =
         link.relay_settings(&fixture).with("monitor.interval", "1s").with_short_waits();
     if let Some(program) = program {
@@ -166,7 +172,8 @@ async fn run(
     FinishedRun { events_per_second, duplicates, sink: fixture.sink }
 }
 
-/// Gives the sink a new topic, queue or webhook, so that a run does not find the events of the previous one.
+/// Gives the sink a new topic, queue or webhook, so that a run does not find the events of the
+/// previous one.
 async fn use_empty_destination(sink: &mut OutageSink) {
     match sink {
         OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {
@@ -186,7 +193,8 @@ async fn use_empty_destination(sink: &mut OutageSink) {
 }
 
 async fn write_backlog(fixture: &OutageFixture, workload: Workload, location: BacklogLocation) {
-    // The reference run gets no unrelated WAL, because decoding it would lower the rate that the catch-up is compared with.
+    // The reference run gets no unrelated WAL, because decoding it would lower the rate that the
+    // catch-up is compared with.
     let unrelated_wal_bytes = match location {
         BacklogLocation::Parked => UNRELATED_WAL_BYTES_PER_TRANSACTION,
         BacklogLocation::Wal => 0,
@@ -197,7 +205,8 @@ async fn write_backlog(fixture: &OutageFixture, workload: Workload, location: Ba
     }
 }
 
-/// Waits until the whole backlog is parked and the slot has advanced past it. Panics if parking stops short of that.
+/// Waits until the whole backlog is parked and the slot has advanced past it. Panics if parking
+/// stops short of that.
 async fn wait_until_parked(fixture: &OutageFixture, relay: &Relay, workload: Workload) {
     wait_while_progressing("the whole backlog to be parked", async || {
         let parked_events = fixture.parked_count().await;
@@ -227,15 +236,17 @@ async fn assert_nothing_is_parked(fixture: &OutageFixture) {
 
 /// Returns the events per second from the first delivery until the relay has caught up.
 ///
-/// The relay's metric does not tell the backlog from live events. So the live traffic stops once as many events are delivered as
-/// the backlog has, and the time runs until all events of both kinds are delivered. The rate counts both kinds.
+/// The relay's metric does not tell the backlog from live events. So the live traffic stops once as
+/// many events are delivered as the backlog has, and the time runs until all events of both kinds
+/// are delivered. The rate counts both kinds.
 async fn measure_delivery(
     fixture: &OutageFixture,
     relay: &Relay,
     workload: Workload,
     location: BacklogLocation,
 ) -> f64 {
-    // The clock and the live traffic start at the first delivery, so that the reconnect backoff affects neither.
+    // The clock and the live traffic start at the first delivery, so that the reconnect backoff
+    // affects neither.
     wait_for_metric(relay, DELIVERED_METRIC, 1.0).await;
     let delivered_before_start = relay.counter(DELIVERED_METRIC, &[]).await;
     let started_at = Instant::now();
@@ -244,8 +255,9 @@ async fn measure_delivery(
         _ = wait_for_metric(relay, DELIVERED_METRIC, workload.backlog_events as f64) => {}
         () = write_live_traffic(fixture, workload, location) => {}
     }
-    // The fixture numbers its events with the SQL sequence `number`, so the last value is their count. The live writer may have
-    // been cancelled during an insert. This query uses the same connection, so it runs after that insert and counts it.
+    // The fixture numbers its events with the SQL sequence `number`, so the last value is their
+    // count. The live writer may have been cancelled during an insert. This query uses the same
+    // connection, so it runs after that insert and counts it.
     let written_events = fixture.query_number("SELECT last_value FROM number").await;
     let finished_at = wait_for_metric(relay, DELIVERED_METRIC, written_events as f64).await;
 
@@ -253,7 +265,8 @@ async fn measure_delivery(
     timed_events / (finished_at - started_at).as_secs_f64()
 }
 
-/// Writes events for the backlog's keys until it is cancelled. In a reference run, it also keeps checking that nothing is parked.
+/// Writes events for the backlog's keys until it is cancelled. In a reference run, it also keeps
+/// checking that nothing is parked.
 async fn write_live_traffic(
     fixture: &OutageFixture,
     workload: Workload,
@@ -297,12 +310,15 @@ impl SinkKind {
 }
 
 impl Workload {
-    /// Sizes the backlog so that its delivery takes roughly 5 to 15 s, and keeps the live traffic below a tenth of the sink's rate.
+    /// Sizes the backlog so that its delivery takes roughly 5 to 15 s, and keeps the live traffic
+    /// below a tenth of the sink's rate.
     fn new(kind: SinkKind, keys: u64) -> Self {
         let full_backlog_events: u64 = match (kind, keys) {
-            // The backlog and the live events must fit into the default `parking.max_events` of 200,000.
+            // The backlog and the live events must fit into the default `parking.max_events` of
+            // 200,000.
             (SinkKind::Kafka, _) => 150_000,
-            // These sinks send one event per key and round trip, which is at most 250 events/s for 5 keys and 5,000 for 100.
+            // These sinks send one event per key and round trip, which is at most 250 events/s for
+            // 5 keys and 5,000 for 100.
             (SinkKind::RabbitMq | SinkKind::Webhook, 5) => 1_500,
             (SinkKind::RabbitMq, 100) => 25_000,
             (SinkKind::RabbitMq, _) => 80_000,
@@ -313,7 +329,8 @@ impl Workload {
         let scaled_events = full_backlog_events * bench_rows / FULL_SIZE_BENCH_ROWS;
         let backlog_events = scaled_events.max(1).next_multiple_of(BACKLOG_EVENTS_PER_TRANSACTION);
 
-        // At ten transactions per second, these are 20 and 100 events/s. Five keys get less because of their limit of 250 events/s.
+        // At ten transactions per second, these are 20 and 100 events/s. Five keys get less because
+        // of their limit of 250 events/s.
         let live_events_per_transaction = if keys == 5 { 2 } else { 10 };
         Self { keys, backlog_events, live_events_per_transaction }
     }
@@ -322,8 +339,8 @@ impl Workload {
 impl SinkLink {
     async fn start(sink: &OutageSink) -> Self {
         let sink_port = match sink {
-            // The listener `Misadvertised` tells its clients to connect to another port, which is left free for a proxy. This is the
-            // port on which it really listens.
+            // The listener `Misadvertised` tells its clients to connect to another port, which is
+            // left free for a proxy. This is the port on which it really listens.
             OutageSink::Kafka(_, kafka) => port_of(&kafka.brokers_of(KafkaListener::Misadvertised)),
             OutageSink::Rabbit(broker) => {
                 let (virtual_host, _) = &**broker;
@@ -332,7 +349,8 @@ impl SinkLink {
             OutageSink::Webhook(server) => server.nginx.port,
             OutageSink::ProxiedKafka(..) => unreachable!("the benchmark starts its own broker"),
         };
-        // A Kafka client connects to the address that the broker advertises, so the proxy must listen there.
+        // A Kafka client connects to the address that the broker advertises, so the proxy must
+        // listen there.
         let proxy_port = match sink {
             OutageSink::Kafka(_, kafka) => port_of(&kafka.misadvertised_address()),
             _ => free_port(),
@@ -343,7 +361,8 @@ impl SinkLink {
         Self { proxy, _delay: delay }
     }
 
-    /// Returns the fixture's settings, changed so that the relay reaches its sink through this link.
+    /// Returns the fixture's settings, changed so that the relay reaches its sink through this
+    /// link.
     fn relay_settings(&self, fixture: &OutageFixture) -> Settings {
         let settings = fixture.settings.clone();
         let port = self.proxy.port();

@@ -1,7 +1,8 @@
-//! Runs the benchmarks' producers and consumers in child processes, so that the CPU time of each is measured separately.
+//! Runs the benchmarks' producers and consumers in child processes, so that the CPU time of each is
+//! measured separately.
 //!
-//! A child is this executable, started with a subcommand. It reads instructions from standard input, and prints its
-//! result as JSON when it exits.
+//! A child is this executable, started with a subcommand. It reads instructions from standard
+//! input, and prints its result as JSON when it exits.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -30,7 +31,8 @@ impl ChildProcess {
         self.0.wait().unwrap();
     }
 
-    /// Makes a consumer begin a new phase, which is a period for which it reports separate latency statistics.
+    /// Makes a consumer begin a new phase, which is a period for which it reports separate latency
+    /// statistics.
     pub(crate) fn begin_phase(&mut self) {
         self.send_line("begin");
     }
@@ -40,7 +42,8 @@ impl ChildProcess {
         writeln!(self.0.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Closes the child's standard input, waits until it exits successfully, and returns its result.
+    /// Closes the child's standard input, waits until it exits successfully, and returns its
+    /// result.
     pub(crate) async fn finish(mut self) -> Value {
         drop(self.0.stdin.take());
         let read = tokio::task::spawn_blocking(move || {
@@ -53,14 +56,14 @@ impl ChildProcess {
     }
 }
 
-/// Runs `subcommand` in this process, which is the child, and prints its result. Returns `None` if there is no such
-/// subcommand.
+/// Runs `subcommand` in this process, which is the child, and prints its result. Returns `None` if
+/// there is no such subcommand.
 pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
     let result = match subcommand {
         // This reads Kafka topics, and measures the latency of their events.
         "consume" => consumer::run(arguments),
-        // These two send generated events to Kafka without a relay, as baselines: `produce` for the benchmarks `steady/…`, and
-        // `feed` for `make compare`.
+        // These two send generated events to Kafka without a relay, as baselines: `produce` for the
+        // benchmarks `steady/…`, and `feed` for `make compare`.
         "produce" => bare_kafka::run(arguments),
         "feed" => compare::producer::run(arguments),
         // `receive` and `publish` are the RabbitMQ counterparts of `consume` and `produce`.
@@ -74,8 +77,8 @@ pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
     Some(())
 }
 
-/// Builds the result of a producer that has sent `count` events and run for `seconds`. It has this process's CPU
-/// microseconds and context switches per event, since the sample `before`.
+/// Builds the result of a producer that has sent `count` events and run for `seconds`. It has this
+/// process's CPU microseconds and context switches per event, since the sample `before`.
 pub(crate) fn usage_per_event(count: u64, seconds: f64, before: &CpuUsage) -> Value {
     let used = CpuUsage::of(std::process::id()).since(before);
     let cpu = used.cpu_seconds * 1e6 / count as f64;

@@ -1,12 +1,15 @@
-//! Runs `make compare`, which measures several *contenders* one after another on the same servers: pgoutbox, Debezium,
-//! `pg_recvlogical` and a polling loop. It writes the results as Markdown tables and as a chart.
+//! Runs `make compare`, which measures several *contenders* one after another on the same servers:
+//! pgoutbox, Debezium, `pg_recvlogical` and a polling loop. It writes the results as Markdown
+//! tables and as a chart.
 //!
-//! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders, as in `pgoutbox,tuned`,
-//! where `tuned` is Debezium with settings for throughput and latency.
-//! `BENCH_ONLY=compare/steady/distant,compare/steady/replicated/distant BENCH_RUNS=5` measures the latency and the brokers' CPU
-//! usage on 6 and 60 partitions that are 2 and 20 ms away, as medians of five rounds.
+//! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders,
+//! as in `pgoutbox,tuned`, where `tuned` is Debezium with settings for throughput and latency.
+//! `BENCH_ONLY=compare/steady/distant,compare/steady/replicated/distant BENCH_RUNS=5` measures the
+//! latency and the brokers' CPU usage on 6 and 60 partitions that are 2 and 20 ms away, as medians
+//! of five rounds.
 //!
-//! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or the namespace cannot be created.
+//! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or the namespace
+//! cannot be created.
 
 #[path = "compare/contender.rs"]
 mod contender;
@@ -45,8 +48,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
     backlog::run_selected(&fixture, report, &mut results).await;
     crash::run_selected(&fixture, report, &mut results).await;
     bulk::run_selected(&fixture, report, &mut results).await;
-    // The scenarios with a steady rate run last. Some of them start a cluster of three brokers, which keeps running and would
-    // disturb later measurements.
+    // The scenarios with a steady rate run last. Some of them start a cluster of three brokers,
+    // which keeps running and would disturb later measurements.
     steady::run_selected(&fixture, report, &mut results).await;
 
     let tables = format!("{}\n{}", fixture.describe(), results.tables());

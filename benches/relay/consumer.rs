@@ -1,5 +1,5 @@
-//! Implements the child process `consume`, which reads Kafka topics for a benchmark, and reports the latency, order and
-//! duplicates of their events.
+//! Implements the child process `consume`, which reads Kafka topics for a benchmark, and reports
+//! the latency, order and duplicates of their events.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use serde_json::Value;
 
 use crate::seen::ConsumerStatistics;
 
-/// Runs `consume BROKERS TOPIC,... PARTITIONS FROM`. `PARTITIONS` is each topic's partition count, and `FROM` is `end` or
-/// `beginning`. Returns the statistics as JSON once standard input is closed and no more records arrive.
+/// Runs `consume BROKERS TOPIC,... PARTITIONS FROM`. `PARTITIONS` is each topic's partition count,
+/// and `FROM` is `end` or `beginning`. Returns the statistics as JSON once standard input is closed
+/// and no more records arrive.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [brokers, topics, partitions, from] = arguments else {
         panic!("consume BROKERS TOPIC PARTITIONS FROM")

@@ -1,11 +1,11 @@
-//! Measures how much a hanging destination delays the events of a healthy one, and how many requests the relay wastes on
-//! a rate-limited webhook. These are the benchmarks `degraded/…`.
+//! Measures how much a hanging destination delays the events of a healthy one, and how many
+//! requests the relay wastes on a rate-limited webhook. These are the benchmarks `degraded/…`.
 //!
-//! Events of the aggregate type `order` go to the healthy webhook, which is the sink `out`. Those of the type `ill` go to
-//! the destination that hangs.
+//! Events of the aggregate type `order` go to the healthy webhook, which is the sink `out`. Those
+//! of the type `ill` go to the destination that hangs.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one.
 
 use std::time::{Duration, Instant};
 
@@ -24,13 +24,15 @@ use crate::support::{
     Database, QueueKind, Rabbit, RabbitVersion, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// The kinds of hanging destination, each with its sink's default timeout in seconds. In the case `path`, the healthy
-/// webhook itself hangs, but only for the URL path `/ill`. In the other cases, a second sink hangs.
+/// The kinds of hanging destination, each with its sink's default timeout in seconds. In the case
+/// `path`, the healthy webhook itself hangs, but only for the URL path `/ill`. In the other cases,
+/// a second sink hangs.
 const HANGING_CASES: [(&str, f64); 5] =
     [("kafka", 18.0), ("rabbitmq", 30.0), ("nats", 5.0), ("http", 15.0), ("path", 15.0)];
 /// The number of events for the hanging destination, which is more than the default window holds.
 const BACKLOG_EVENTS: usize = 16_000;
-/// How long healthy events are timed. It exceeds the time between two probes of an open circuit breaker.
+/// How long healthy events are timed. It exceeds the time between two probes of an open circuit
+/// breaker.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(60);
 
 const RATE_LIMITED_EVENTS: usize = 1000;
@@ -64,7 +66,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
         report.record_absolute(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms");
         report.record_absolute(&format!("degraded/{kind}/worst"), worst * 1000.0, "ms");
     }
-    // Ideally, each event takes one request, and all take 50 s at the limit of 20 requests per second.
+    // Ideally, each event takes one request, and all take 50 s at the limit of 20 requests per
+    // second.
     report.record(
         "degraded/limited/requests",
         requests,
@@ -74,8 +77,9 @@ pub(crate) async fn run_selected(report: &mut Report) {
     report.record("degraded/limited/time", seconds, "s", Some(50.0));
 }
 
-/// Makes a destination of this `kind` hang, and overfills the window with its events. Returns three delays of healthy
-/// events, in seconds: the initial one behind that backlog, and the p99 and maximum of the later ones.
+/// Makes a destination of this `kind` hang, and overfills the window with its events. Returns three
+/// delays of healthy events, in seconds: the initial one behind that backlog, and the p99 and
+/// maximum of the later ones.
 async fn measure_hanging(kind: &str) -> [f64; 3] {
     let mut deployment = Deployment::new().await;
     let port_of = |url: &str| {
@@ -84,8 +88,8 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     };
     let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
 
-    // Start the second sink's server behind a proxy, and build the configuration of that sink and of its route. The servers are
-    // declared here, because they stop when they are dropped.
+    // Start the second sink's server behind a proxy, and build the configuration of that sink and
+    // of its route. The servers are declared here, because they stop when they are dropped.
     let rabbit;
     let nats;
     let other_webhook;
@@ -134,15 +138,17 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     let _relay = Relay::streaming(&deployment.settings).await;
     deployment.insert("ill", 100).await;
     deployment.database.wait_confirmed(deployment.database.wal_end().await).await;
-    // Make the destination hang. The proxy stops forwarding and, for the case `path`, the webhook stops answering `/ill`.
+    // Make the destination hang. The proxy stops forwarding and, for the case `path`, the webhook
+    // stops answering `/ill`.
     proxy.freeze();
     deployment
         .healthy_webhook
         .respond_with(|request| if request.destination == "/ill" { HANG } else { 204 });
     deployment.insert("ill", BACKLOG_EVENTS).await;
 
-    // The relay probes the destinations behind a full window, and can deliver one healthy event early as such a probe. A second
-    // event of the same key must wait for room in the window, so the initial delay is the time for both.
+    // The relay probes the destinations behind a full window, and can deliver one healthy event
+    // early as such a probe. A second event of the same key must wait for room in the window,
+    // so the initial delay is the time for both.
     let first = deployment.time_healthy_events(1).await + deployment.time_healthy_events(1).await;
     let began = Instant::now();
     let mut delays = Vec::new();
@@ -155,7 +161,8 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     [first, delays[delays.len() * 99 / 100], delays[delays.len() - 1]]
 }
 
-/// Delivers events to a webhook that allows 20 requests per second. Returns the number of requests and the seconds taken.
+/// Delivers events to a webhook that allows 20 requests per second. Returns the number of requests
+/// and the seconds taken.
 async fn measure_rate_limited() -> (f64, f64) {
     let deployment = Deployment::new().await;
     deployment.healthy_webhook.limit_rate(20);
@@ -173,7 +180,8 @@ impl Deployment {
         let database = Database::create(Server::Newest, "degraded").await;
         database.create_outbox().await;
         let healthy = WebhookServer::start(/* nginx_directives */ "").await;
-        // Replace the sink `out` of these base settings with the webhook. The empty route sends every event to it.
+        // Replace the sink `out` of these base settings with the webhook. The empty route sends
+        // every event to it.
         let settings = Settings::stdout(&database)
             .with("sinks.out", webhook_sink_config(healthy.nginx.port))
             .with("routes", json!([{}]));
@@ -181,7 +189,8 @@ impl Deployment {
         Self { database, healthy_webhook: healthy, settings }
     }
 
-    /// Commits `count` events. If `count` is 1, the event always has the key `1`. Otherwise each event has its own random key.
+    /// Commits `count` events. If `count` is 1, the event always has the key `1`. Otherwise each
+    /// event has its own random key.
     async fn insert(&self, aggregate_type: &str, count: usize) {
         let key = if count == 1 { "'1'" } else { "gen_random_uuid()" };
         let insert = format!(
@@ -191,7 +200,8 @@ impl Deployment {
         self.database.sql().run(&insert).await;
     }
 
-    /// Commits `count` events for the healthy webhook, and returns the seconds until all have arrived.
+    /// Commits `count` events for the healthy webhook, and returns the seconds until all have
+    /// arrived.
     async fn time_healthy_events(&self, count: usize) -> f64 {
         // `read(n)` returns the accepted requests after the first `n`.
         let mut received = self.healthy_webhook.read(0).len();

@@ -1,4 +1,5 @@
-//! Implements a TCP proxy that adds latency without limiting bandwidth. Benchmarks use it to imitate a distant server.
+//! Implements a TCP proxy that adds latency without limiting bandwidth. Benchmarks use it to
+//! imitate a distant server.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +25,8 @@ impl LatencyProxy {
         Self::between(on_loopback(0), on_loopback(target), round_trip).await
     }
 
-    /// Starts a proxy from `listen_address` to `target`, which adds half of `round_trip` in each direction.
+    /// Starts a proxy from `listen_address` to `target`, which adds half of `round_trip` in each
+    /// direction.
     pub(crate) async fn between(
         listen_address: SocketAddr,
         target: SocketAddr,
@@ -54,7 +56,8 @@ impl Drop for LatencyProxy {
     }
 }
 
-/// Copies bytes from `from` to `to`, each after `delay`. It keeps reading while earlier bytes wait, so that delays overlap.
+/// Copies bytes from `from` to `to`, each after `delay`. It keeps reading while earlier bytes wait,
+/// so that delays overlap.
 pub(crate) async fn forward_with_delay(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,

@@ -1,12 +1,14 @@
-//! Measures the Kafka sink on a distant or slow broker: a backfill of old rows, slow writes, and many idle topics.
-//! These are the benchmarks `distant/…`. A proxy in front of the local broker adds the delays that a [`Link`] describes.
+//! Measures the Kafka sink on a distant or slow broker: a backfill of old rows, slow writes, and
+//! many idle topics. These are the benchmarks `distant/…`. A proxy in front of the local broker
+//! adds the delays that a [`Link`] describes.
 //!
-//! [`Bench`] has the shared servers and the run counts. [`Runs`] has the results of the current build, and optionally
-//! those of an older one.
+//! [`Bench`] has the shared servers and the run counts. [`Runs`] has the results of the current
+//! build, and optionally those of an older one.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one. `wait_for_metric` waits until a metric of the relay is at least the
-//! given value, and returns that moment.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one.
+//! `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//! that moment.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -27,10 +29,12 @@ use crate::support::{KafkaListener, Relay, Settings, Topics, wait_until};
 
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 const DISTANT: Link = Link::from_round_trip_and_replication_ms(20, 0);
-/// Imitates a broker that writes to object storage: each request is slow, but several are served concurrently.
+/// Imitates a broker that writes to object storage: each request is slow, but several are served
+/// concurrently.
 const SLOW_WRITES: Link = Link::with_concurrent_writes(Duration::from_millis(500));
 const ACTIVE_TOPICS: usize = 10;
-/// The memory limit in the project's Helm chart, which is the reference for the relay's peak memory.
+/// The memory limit in the project's Helm chart, which is the reference for the relay's peak
+/// memory.
 const HELM_MEMORY_LIMIT_MIB: f64 = 128.0;
 
 /// A steady load, of one event per transaction.
@@ -61,8 +65,9 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         return;
     }
 
-    // The broker's listener `Misadvertised` advertises a port on which it does not listen. The proxy listens on the advertised
-    // port, so that clients keep using the proxy after they have fetched the metadata.
+    // The broker's listener `Misadvertised` advertises a port on which it does not listen. The
+    // proxy listens on the advertised port, so that clients keep using the proxy after they
+    // have fetched the metadata.
     let port = |address: String| -> u16 { address.rsplit_once(':').unwrap().1.parse().unwrap() };
     let broker_port = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
     // A value that is sent on this channel sets the delays of the proxy's new connections.
@@ -82,9 +87,10 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Measures the backfill of rows that are three days old. Their records take their timestamps from `created_at`. Kafka
-/// expires an idempotent producer's state by those timestamps, and could then no longer detect a lost batch. The sink
-/// therefore restricts pipelining for old records, and this benchmark shows the cost.
+/// Measures the backfill of rows that are three days old. Their records take their timestamps from
+/// `created_at`. Kafka expires an idempotent producer's state by those timestamps, and could then
+/// no longer detect a lost batch. The sink therefore restricts pipelining for old records, and this
+/// benchmark shows the cost.
 async fn measure_old_rows(bench: &Bench, report: &mut Report) {
     let table = "old_rows";
     let sql = bench.database.sql();
@@ -147,7 +153,8 @@ async fn measure_slow_writes(bench: &Bench, report: &mut Report) {
     report_traffic(report, "distant/slow-writes", &runs, reference_p99);
 }
 
-/// Measures the traffic of ten active topics, first alone and then among 1,000 topics of which the others are idle.
+/// Measures the traffic of ten active topics, first alone and then among 1,000 topics of which the
+/// others are idle.
 async fn measure_idle_topics(bench: &Bench, report: &mut Report) {
     let few = Traffic {
         topics: ACTIVE_TOPICS,
@@ -163,7 +170,8 @@ async fn measure_idle_topics(bench: &Bench, report: &mut Report) {
     report_traffic(report, "distant/idle-topics/10", &runs, reference_p99);
     let reference = median(runs.current_build.iter().map(|run| run.p99_ms).collect());
 
-    // The warm-up is longer, so that the sink has noticed before the measurement that the other topics are idle.
+    // The warm-up is longer, so that the sink has noticed before the measurement that the other
+    // topics are idle.
     let warm_up_seconds = env_number("BENCH_IDLE_SECONDS", 70) + few.warm_up_seconds;
     let many = Traffic { topics: 1000, warm_up_seconds, ..few };
     let runs = measure_traffic(bench, "many_topics", many).await;
@@ -215,13 +223,14 @@ async fn run_traffic(
     let settings = initialize(bench, settings, topics, &slot, "skip");
     let active = topic_names(topics, 0..traffic.active_topics).join(",");
     let partitions = traffic.partitions.to_string();
-    // This child process reads the topics from their end, and measures latencies. `begin_phase` makes it start new statistics,
-    // so that its last phase excludes the warm-up.
+    // This child process reads the topics from their end, and measures latencies. `begin_phase`
+    // makes it start new statistics, so that its last phase excludes the warm-up.
     let mut consumer =
         ChildProcess::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
     let mut relay = Relay::streaming(&settings).await;
 
-    // Send one event to every topic. `nullif` omits the number 0, so the aggregate types are `bench`, `bench1` and so on.
+    // Send one event to every topic. `nullif` omits the number 0, so the aggregate types are
+    // `bench`, `bench1` and so on.
     let mut written = traffic.topics as u64;
     let one_event_per_topic = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
@@ -267,8 +276,8 @@ fn settings_for(bench: &Bench, table: &str) -> Settings {
         .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
 }
 
-/// Runs `pgoutbox init`, and returns the settings of a relay that delivers from the new `slot` to `topics`. `existing` is
-/// `send` to backfill the table's rows, or `skip` to leave them out.
+/// Runs `pgoutbox init`, and returns the settings of a relay that delivers from the new `slot` to
+/// `topics`. `existing` is `send` to backfill the table's rows, or `skip` to leave them out.
 fn initialize(
     bench: &Bench,
     settings: &Settings,
@@ -312,7 +321,8 @@ async fn add_topics(topics: &Topics, numbers: Range<usize>, partitions: i32) {
     .await;
 }
 
-/// Returns the topics of the aggregate types that [`write_to_topics`] writes: `bench`, `bench1` and so on.
+/// Returns the topics of the aggregate types that [`write_to_topics`] writes: `bench`, `bench1` and
+/// so on.
 fn topic_names(topics: &Topics, numbers: Range<usize>) -> Vec<String> {
     let name = |number: usize| match number {
         0 => topics.name("bench"),

@@ -1,17 +1,21 @@
-//! Measures how fast the relay drains a backlog from a slot, with `pg_recvlogical` as the reference. These are the
-//! benchmarks `null/…`, `null-unix/…` and `kafka/…`, and several others reuse [`run_relay`] and [`relay_settings`].
+//! Measures how fast the relay drains a backlog from a slot, with `pg_recvlogical` as the
+//! reference. These are the benchmarks `null/…`, `null-unix/…` and `kafka/…`, and several others
+//! reuse [`run_relay`] and [`relay_settings`].
 //!
-//! A [`Workload`] is a table of rows and a slot that precedes them. Each run reads its own copy of that slot.
-//! [`Bench`] has the shared servers and parameters. [`Runs`] has the results for each *build* of the relay: the current
-//! one and, if the variable `BENCH_OLD` names it, an older one.
+//! A [`Workload`] is a table of rows and a slot that precedes them. Each run reads its own copy of
+//! that slot. [`Bench`] has the shared servers and parameters. [`Runs`] has the results for each
+//! *build* of the relay: the current one and, if the variable `BENCH_OLD` names it, an older one.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
-//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish`
+//!   returns their CPU seconds.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -68,7 +72,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Drains the workload alternately with `pg_recvlogical` and with the relay. `sinks` has each sink's name in the report.
+/// Drains the workload alternately with `pg_recvlogical` and with the relay. `sinks` has each
+/// sink's name in the report.
 async fn compare_with_recvlogical(
     bench: &Bench,
     report: &mut Report,
@@ -131,8 +136,9 @@ async fn compare_with_recvlogical(
     }
 }
 
-/// Reports the median rate of `runs`, and their CPU time per million rows. `cpu_labels` has the names under which to
-/// report the reader, PostgreSQL and, optionally, the broker. `reference` is a rate to compare with, in rows per second.
+/// Reports the median rate of `runs`, and their CPU time per million rows. `cpu_labels` has the
+/// names under which to report the reader, PostgreSQL and, optionally, the broker. `reference` is a
+/// rate to compare with, in rows per second.
 pub(crate) fn report_rate_and_cpu(
     bench: &Bench,
     report: &mut Report,
@@ -158,7 +164,8 @@ pub(crate) fn report_rate_and_cpu(
     }
 }
 
-/// Drains the workload with `pg_recvlogical`. No broker is involved and memory is not measured, so both are reported as 0.
+/// Drains the workload with `pg_recvlogical`. No broker is involved and memory is not measured, so
+/// both are reported as 0.
 pub(crate) async fn run_recvlogical(bench: &Bench, workload: &Workload, socket: Socket) -> Run {
     let slot = copy_slot(bench, &workload.slot).await;
     let walsender = CpuMeter::for_processes_matching("walsender".to_owned());
@@ -205,8 +212,8 @@ pub(crate) async fn run_relay(
     settings: &Settings,
     row_source: RowSource,
 ) -> Run {
-    // To stream, the relay gets a copy of the slot that precedes the rows. To backfill, it gets a new slot and `init --existing
-    // send`.
+    // To stream, the relay gets a copy of the slot that precedes the rows. To backfill, it gets a
+    // new slot and `init --existing send`.
     let (slot, existing_rows_policy, server_process_pattern) = match row_source {
         RowSource::Slot => (copy_slot(bench, &workload.slot).await, "skip", "walsender".to_owned()),
         RowSource::Table => {
@@ -246,7 +253,8 @@ pub(crate) async fn run_relay(
     }
 }
 
-/// Returns the settings of a relay that reads the workload's table. [`with_new_topic`] adds the slot and topic of a run.
+/// Returns the settings of a relay that reads the workload's table. [`with_new_topic`] adds the
+/// slot and topic of a run.
 pub(crate) fn relay_settings(
     bench: &Bench,
     workload: &Workload,
@@ -279,7 +287,8 @@ fn database_url(bench: &Bench, socket: Socket) -> String {
     }
 }
 
-/// Creates an empty topic, and returns it with the settings of a relay that delivers from `slot` to it.
+/// Creates an empty topic, and returns it with the settings of a relay that delivers from `slot` to
+/// it.
 pub(crate) async fn with_new_topic(
     bench: &Bench,
     settings: &Settings,

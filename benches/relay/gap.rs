@@ -1,16 +1,20 @@
-//! Measures how long a relay with two instances takes to backfill the gap after a lost slot, in a large table that has no
-//! index on its order column. The reference is one sequential scan plus the delivery of the same rows from the slot.
+//! Measures how long a relay with two instances takes to backfill the gap after a lost slot, in a
+//! large table that has no index on its order column. The reference is one sequential scan plus the
+//! delivery of the same rows from the slot.
 //!
-//! Each *build* is measured: the current one and, if the variable `BENCH_OLD` names it, an older one.
+//! Each *build* is measured: the current one and, if the variable `BENCH_OLD` names it, an older
+//! one.
 //!
 //! The order column is the identity column `seq`, from `SEQ_AND_XID_COLUMNS`.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::Instant;
 
@@ -32,16 +36,17 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 
     let sql = bench.database.sql();
-    // The table has three times `bench.rows` rows: 2.9 times as many that are already processed, and 0.1 times as many in the
-    // gap.
+    // The table has three times `bench.rows` rows: 2.9 times as many that are already processed,
+    // and 0.1 times as many in the gap.
     let old_rows = bench.rows * 29 / 10;
     let gap_rows = bench.rows / 10;
     sql.run(&create_table_sql_with(NAME, SEQ_AND_XID_COLUMNS)).await;
     sql.run(&insert_rows_sql(NAME, old_rows, ROWS_PER_TRANSACTION, PAYLOAD_SQL)).await;
     sql.run("CREATE PUBLICATION gap FOR TABLE gap WITH (publish = 'insert')").await;
     let name = NAME.to_owned();
-    // A `Workload` normally describes a backlog in a slot. `relay_settings` reads only its table and its publication, so the
-    // slot and the LSN are left empty. Each run creates its own slot.
+    // A `Workload` normally describes a backlog in a slot. `relay_settings` reads only its table
+    // and its publication, so the slot and the LSN are left empty. Each run creates its own
+    // slot.
     let workload = Workload {
         rows_per_transaction: ROWS_PER_TRANSACTION,
         table: name.clone(),
@@ -78,7 +83,8 @@ struct Run {
     scan_seconds: f64,
 }
 
-/// Writes `gap_rows` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
+/// Writes `gap_rows` rows while no relay runs, and delivers them from the slot or, after its loss,
+/// from the table.
 async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: RowSource) -> Run {
     let sql = bench.database.sql();
     let slot = unique_name();
@@ -92,14 +98,16 @@ async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: RowS
     sql.run(&format!("SELECT count(*) FROM gap WHERE seq > {last_old_seq}")).await;
     let scan_seconds = began.elapsed().as_secs_f64();
 
-    // Lose the slot. `pgoutbox recover` then prepares the backfill of the rows that the slot had not delivered.
+    // Lose the slot. `pgoutbox recover` then prepares the backfill of the rows that the slot had
+    // not delivered.
     if row_source == RowSource::Table {
         drop_slot(bench, &slot).await;
         Relay::run_command_line(&settings, "pgoutbox recover");
     }
 
     let began = Instant::now();
-    // The second instance needs its own HTTP port. Either instance may become the active one, so their deliveries are added up.
+    // The second instance needs its own HTTP port. Either instance may become the active one, so
+    // their deliveries are added up.
     let instances =
         [settings.clone(), settings.clone().with_free_http_port()].map(|it| Relay::start(&it));
     wait_while_progressing("the gap to be delivered", async || {

@@ -1,14 +1,18 @@
-//! Measures the relay's CPU time per event with 1,000 tables and 200 routes, relative to one table and one route.
+//! Measures the relay's CPU time per event with 1,000 tables and 200 routes, relative to one table
+//! and one route.
 //!
-//! Each run drains a `Workload`, a backlog in a slot, into the `null` sink, which discards the events. `Runs` collects the
-//! results of the current build, and of an older one if `BENCH_OLD` names it.
+//! Each run drains a `Workload`, a backlog in a slot, into the `null` sink, which discards the
+//! events. `Runs` collects the results of the current build, and of an older one if `BENCH_OLD`
+//! names it.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//!   `n`.
 
 use serde_json::{Value, json};
 
@@ -38,7 +42,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
             // The last route has no condition, and takes the remaining events.
             let routes: Value =
                 (1..*route_count).map(route).chain([json!({"topic": "t0"})]).collect();
-            // `workload.table` holds the name of a schema here, so the pattern selects all of that schema's outbox tables.
+            // `workload.table` holds the name of a schema here, so the pattern selects all of that
+            // schema's outbox tables.
             let settings = drain::relay_settings(bench, workload, Socket::Tcp, SinkKind::Null)
                 .with("source.postgres.tables", json!([format!("{}.outbox_*", workload.table)]))
                 .with("routes", routes);
@@ -63,8 +68,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     );
 }
 
-/// Fills the tables of a new schema in rotation, so that consecutive events differ in table and type.
-/// The result's `table` is the name of the schema, which its publication and slot have too.
+/// Fills the tables of a new schema in rotation, so that consecutive events differ in table and
+/// type. The result's `table` is the name of the schema, which its publication and slot have too.
 async fn write_backlog(bench: &Bench, schema: &str, tables: u64) -> Workload {
     let sql = bench.database.sql();
     sql.run(&format!("CREATE SCHEMA {schema}")).await;
@@ -75,9 +80,10 @@ async fn write_backlog(bench: &Bench, schema: &str, tables: u64) -> Workload {
     sql.run(&format!("{publication} WITH (publish = 'insert')")).await;
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{schema}', 'pgoutput')")).await;
 
-    // Row `n` goes to table `n % tables`, with the key `n % 10000` and the event type `n % ROUTES`, in transactions of ten
-    // rows. The table's name varies, so the insert is dynamic SQL: `%s` is the table's number, `%%` is an escaped modulo
-    // operator, and the subquery `given` makes the parameter `$1` available as `n`.
+    // Row `n` goes to table `n % tables`, with the key `n % 10000` and the event type `n % ROUTES`,
+    // in transactions of ten rows. The table's name varies, so the insert is dynamic SQL: `%s`
+    // is the table's number, `%%` is an escaped modulo operator, and the subquery `given` makes
+    // the parameter `$1` available as `n`.
     sql.run(&format!(
         "DO $$ BEGIN FOR n IN 1..{} LOOP
            EXECUTE format($insert$INSERT INTO {schema}.outbox_%s SELECT gen_random_uuid(), 'bench',

@@ -1,12 +1,13 @@
-//! Runs `make bench-outage`, which measures what a broker outage costs the database, and how fast delivery resumes.
-//! `BENCH_SECONDS` sets the length of the outage in `outage/wal/…`.
+//! Runs `make bench-outage`, which measures what a broker outage costs the database, and how fast
+//! delivery resumes. `BENCH_SECONDS` sets the length of the outage in `outage/wal/…`.
 //!
-//! Each scenario has an `OutageFixture` with its own servers, whose JSON argument adds settings to `source.postgres`. At the end,
-//! `fixture.verify` waits for every event, checks each key's order, and returns the number of duplicates. The load comes from
-//! `fixture.write(events, keys, unrelated_wal_bytes)`, which commits the events and then writes other WAL.
+//! Each scenario has an `OutageFixture` with its own servers, whose JSON argument adds settings to
+//! `source.postgres`. At the end, `fixture.verify` waits for every event, checks each key's order,
+//! and returns the number of duplicates. The load comes from `fixture.write(events, keys,
+//! unrelated_wal_bytes)`, which commits the events and then writes other WAL.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one.
 
 #[path = "outage/plot.rs"]
 mod plot;
@@ -39,7 +40,8 @@ const UNIQUE_KEYS: u64 = 1 << 40;
 pub(crate) async fn run_selected(report: &mut Report) {
     let names = ["debezium", "kafka", "rabbitmq", "webhook"].into_iter();
     let names = Vec::from_iter(names.filter(|it| report.selects(&format!("outage/wal/{it}"))));
-    // These scenarios mostly wait, so they run concurrently. Each has a thread, because running a `pgoutbox` command blocks.
+    // These scenarios mostly wait, so they run concurrently. Each has a thread, because running a
+    // `pgoutbox` command blocks.
     let spawn = |name| spawn_blocking(move || Handle::current().block_on(retained_wal(name)));
     let results = try_join_all(names.iter().copied().map(spawn)).await.unwrap();
 
@@ -89,11 +91,12 @@ pub(crate) async fn run_selected(report: &mut Report) {
     }
 }
 
-/// Runs an outage with 20 events and 2 MiB of unrelated WAL per second. `name` is the relay's sink, or `debezium`.
-/// Returns the retained WAL in MiB for each second, and the uninhibited and inhibited alerts in Alertmanager at the end.
+/// Runs an outage with 20 events and 2 MiB of unrelated WAL per second. `name` is the relay's sink,
+/// or `debezium`. Returns the retained WAL in MiB for each second, and the uninhibited and
+/// inhibited alerts in Alertmanager at the end.
 async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
-    // An outage of the default length has 12,000 events. They fit into the default window of 15,000, but overfill the
-    // webhook's.
+    // An outage of the default length has 12,000 events. They fit into the default window of
+    // 15,000, but overfill the webhook's.
     let (sink, window_events) = match name {
         "rabbitmq" => (OutageSink::rabbit().await, 15_000),
         "webhook" => (OutageSink::webhook().await, 500),
@@ -139,8 +142,9 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
         }
     }
 
-    // The alert `PgoutboxNothingDelivered` fires five minutes after the relay's restart, which is just when an outage of the
-    // default length ends. Wait a little longer, so that the result includes this alert.
+    // The alert `PgoutboxNothingDelivered` fires five minutes after the relay's restart, which is
+    // just when an outage of the default length ends. Wait a little longer, so that the result
+    // includes this alert.
     sleep(Duration::from_secs(15)).await;
     let alerts =
         [alertmanager.alert_names("active").await, alertmanager.alert_names("suppressed").await];
@@ -183,8 +187,8 @@ async fn start_debezium(fixture: &OutageFixture) -> KafkaConnect {
     worker
 }
 
-/// Runs an outage of two minutes with 1,000 events per second and no unrelated WAL. Returns the size of the retained WAL
-/// plus that of the table of parked events, in MiB.
+/// Runs an outage of two minutes with 1,000 events per second and no unrelated WAL. Returns the
+/// size of the retained WAL plus that of the table of parked events, in MiB.
 async fn disk_usage_without_unrelated_wal(wal_budget: &str) -> f64 {
     let mut fixture = OutageFixture::new(
         Server::Newest,
@@ -214,7 +218,8 @@ async fn disk_usage_without_unrelated_wal(wal_budget: &str) -> f64 {
     bytes as f64 / MIB as f64
 }
 
-/// Returns the seconds from Kafka's return until 100,000 parked keys are delivered, while 100 new events/s arrive.
+/// Returns the seconds from Kafka's return until 100,000 parked keys are delivered, while 100 new
+/// events/s arrive.
 async fn time_parked_drain() -> f64 {
     let mut fixture = OutageFixture::new(
         Server::Newest,
@@ -225,8 +230,9 @@ async fn time_parked_drain() -> f64 {
     let _relay = Relay::streaming(&fixture.settings).await;
 
     fixture.sink.stop().await;
-    // The relay pauses parking if the parked events would take more than a tenth of the WAL written during the outage. So each
-    // transaction is followed by 1.25 MiB of unrelated WAL, which is enough for its events to be parked.
+    // The relay pauses parking if the parked events would take more than a tenth of the WAL written
+    // during the outage. So each transaction is followed by 1.25 MiB of unrelated WAL, which is
+    // enough for its events to be parked.
     let unrelated_wal_bytes = MIB * 5 / 4;
     let transactions = 1000;
     let events_per_transaction = 100;
@@ -251,8 +257,8 @@ async fn time_parked_drain() -> f64 {
     seconds
 }
 
-/// Invalidates the slot of a relay with two instances during an outage. Returns the seconds from Kafka's return until
-/// every event is delivered.
+/// Invalidates the slot of a relay with two instances during an outage. Returns the seconds from
+/// Kafka's return until every event is delivered.
 async fn time_slot_recovery() -> f64 {
     let source = json!({"wal_budget": "16MiB", "on_slot_lost": "recover"});
     let mut fixture = OutageFixture::new(Server::Newest, OutageSink::kafka().await, source).await;
@@ -282,8 +288,9 @@ async fn time_slot_recovery() -> f64 {
     fixture.verify().await;
     let seconds = began.elapsed().as_secs_f64();
 
-    // Check that exactly one instance has recovered the slot. Recovery applies only to an invalidated slot, so also drop the
-    // new slot, and check that neither instance recreates it.
+    // Check that exactly one instance has recovered the slot. Recovery applies only to an
+    // invalidated slot, so also drop the new slot, and check that neither instance recreates
+    // it.
     wait_until("the new slot", async || fixture.database.walsender().await).await;
     fixture.database.drop_slots().await;
     for relay in &mut relays {

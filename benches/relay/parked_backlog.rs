@@ -1,12 +1,15 @@
-//! Measures the CPU time, delivery rate and memory of a relay with very many parked events. This is the benchmark
-//! `parking/backlog`. The events are parked because the relay loses its permission to write to their Kafka topic.
+//! Measures the CPU time, delivery rate and memory of a relay with very many parked events. This is
+//! the benchmark `parking/backlog`. The events are parked because the relay loses its permission to
+//! write to their Kafka topic.
 //!
-//! A *build* is an executable to measure: the current one, and an old one if `BENCH_OLD` names it. The fixture has an outbox
-//! and the topic `FAULTY_DESTINATION`, and revokes or restores the permission on request.
+//! A *build* is an executable to measure: the current one, and an old one if `BENCH_OLD` names it.
+//! The fixture has an outbox and the topic `FAULTY_DESTINATION`, and revokes or restores the
+//! permission on request.
 //!
-//! `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number
+//! of `runs` of each measurement. `Report` knows which benchmarks the variable `BENCH_ONLY`
+//! selects. It records each result either with a *reference* value to compare it with, or as an
+//! *absolute* value without one.
 
 use std::time::Instant;
 
@@ -68,17 +71,18 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
         ParkingFixture::new(bench, &unique_name(), RejectingDestination::denied_topic(bench).await)
             .await;
     fixture.settings.program.clone_from(&build.program);
-    // With the default of a million rows, these are 150,000 events and 200,000 keys. Neither exceeds the relay's default limit
-    // of 200,000 parked events.
+    // With the default of a million rows, these are 150,000 events and 200,000 keys. Neither
+    // exceeds the relay's default limit of 200,000 parked events.
     let events = bench.rows * 15 / 100;
     let keys = bench.rows / 5;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let pid = relay.pid();
-    // This divides the relay's total CPU time so far by `events`. The difference of two readings is a step's cost per event.
+    // This divides the relay's total CPU time so far by `events`. The difference of two readings is
+    // a step's cost per event.
     let cpu_micros_per_event = || usage::cpu_seconds(pid).unwrap() * 1e6 / events as f64;
 
-    // Deliver the events directly. The key is the SQL column `generate_series`, which numbers the rows of a transaction, so
-    // every transaction has the same 100 keys.
+    // Deliver the events directly. The key is the SQL column `generate_series`, which numbers the
+    // rows of a transaction, so every transaction has the same 100 keys.
     let recurring_key = "generate_series";
     let cpu_at_start = cpu_micros_per_event();
     write(&fixture, events, recurring_key).await;
@@ -108,7 +112,8 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     relay.terminate().await;
     fixture.verify_delivery(FAULTY_DESTINATION, fixture.start_consumer(FAULTY_DESTINATION)).await;
 
-    // Park one event for each key, in a new process so that the earlier steps do not affect its peak memory.
+    // Park one event for each key, in a new process so that the earlier steps do not affect its
+    // peak memory.
     fixture.start_rejecting().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     // `i` is the transaction's number, so no key occurs twice.
@@ -122,8 +127,9 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     Costs { live_cpu_micros, parked_cpu_micros, drain_rate, memory }
 }
 
-/// Commits `events` events for the topic that can reject them, and waits until they are confirmed. `key` is an SQL
-/// expression of the transaction's number `i`, and of the row's number within it, `generate_series`.
+/// Commits `events` events for the topic that can reject them, and waits until they are confirmed.
+/// `key` is an SQL expression of the transaction's number `i`, and of the row's number within it,
+/// `generate_series`.
 async fn write(fixture: &ParkingFixture<'_>, events: u64, key: &str) {
     let insert = fixture.insert_rejectable_sql(key, EVENTS_PER_TRANSACTION);
     let transactions = events / EVENTS_PER_TRANSACTION;

@@ -1,12 +1,14 @@
-//! Measures how fast the relay parks many events of one key, and how fast it delivers them while new events of that key
-//! arrive. This is the benchmark `parking/key`. The reference is the direct delivery of the same number of events.
+//! Measures how fast the relay parks many events of one key, and how fast it delivers them while
+//! new events of that key arrive. This is the benchmark `parking/key`. The reference is the direct
+//! delivery of the same number of events.
 //!
-//! All events go to the topic `FAULTY_DESTINATION`. They are *rejectable*: that topic accepts them until the fixture
-//! starts rejecting.
+//! All events go to the topic `FAULTY_DESTINATION`. They are *rejectable*: that topic accepts them
+//! until the fixture starts rejecting.
 //!
-//! `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number
+//! of `runs` of each measurement. `Report` knows which benchmarks the variable `BENCH_ONLY`
+//! selects. It records each result either with a *reference* value to compare it with, or as an
+//! *absolute* value without one.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +35,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         ParkingFixture::new(bench, "parking_key", RejectingDestination::denied_topic(bench).await)
             .await;
     // The backlog is 15% of `BENCH_ROWS`, rounded down to whole transactions.
-    // By default, that is 150,000 events, which is below the relay's limit of 200,000 parked events.
+    // By default, that is 150,000 events, which is below the relay's limit of 200,000 parked
+    // events.
     let transactions = bench.rows * 15 / 100 / BACKLOG_EVENTS_PER_TRANSACTION;
     let count = transactions * BACKLOG_EVENTS_PER_TRANSACTION;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -54,8 +57,9 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let parked = fixture.parked_count().await;
     let parking_peak_mib = peak_memory_mib(&relay);
 
-    // Time the delivery of the parked events under live traffic. `drain_parked` restores the permission, calls the closure
-    // repeatedly until nothing is parked, and returns how long that took.
+    // Time the delivery of the parked events under live traffic. `drain_parked` restores the
+    // permission, calls the closure repeatedly until nothing is parked, and returns how long
+    // that took.
     let sql = bench.database.connect().await;
     let insert = fixture.insert_rejectable_sql(KEY_SQL, LIVE_EVENTS_PER_TRANSACTION);
     let drain_time = drain_parked(&fixture, &mut relay, async || {

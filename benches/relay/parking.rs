@@ -1,16 +1,19 @@
-//! Measures how rejected events affect the other events, the relay and the database. These are most of the benchmarks
-//! `parking/…`.
+//! Measures how rejected events affect the other events, the relay and the database. These are most
+//! of the benchmarks `parking/…`.
 //!
-//! One relay runs through four phases under the same load: a warm-up, a baseline without a fault, a fault in which the
-//! broker rejects some events, and the drain of the parked events. `BENCH_FAULT_SECONDS` is how long the fault lasts.
+//! One relay runs through four phases under the same load: a warm-up, a baseline without a fault, a
+//! fault in which the broker rejects some events, and the drain of the parked events.
+//! `BENCH_FAULT_SECONDS` is how long the fault lasts.
 //!
-//! A [`ParkingFixture`] has the outbox, the relay's settings, and a destination that can be made to reject events.
+//! A [`ParkingFixture`] has the outbox, the relay's settings, and a destination that can be made to
+//! reject events.
 //!
-//! The rejected events go to the topic or queue `FAULTY_DESTINATION`, and the others to `HEALTHY_DESTINATION`. A consumer in a
-//! child process reads the healthy destination, and keeps separate latency statistics for each phase.
+//! The rejected events go to the topic or queue `FAULTY_DESTINATION`, and the others to
+//! `HEALTHY_DESTINATION`. A consumer in a child process reads the healthy destination, and keeps
+//! separate latency statistics for each phase.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -35,10 +38,11 @@ const BASELINE_PHASE: usize = 1;
 const FAULT_PHASE: usize = 2;
 const DRAIN_PHASE: usize = 3;
 
-/// A third of this load is rejected. Even a fault of ten minutes then parks only 150,000 events, which is below the relay's
-/// default limit of 200,000.
+/// A third of this load is rejected. Even a fault of ten minutes then parks only 150,000 events,
+/// which is below the relay's default limit of 200,000.
 const THIRD_REJECTED: Load = Load { events_per_second: 750, rejectable_one_in: 3, keys: 10_000 };
-/// A tenth of this load is rejected. It has so many keys that hardly any event waits behind a rejected one.
+/// A tenth of this load is rejected. It has so many keys that hardly any event waits behind a
+/// rejected one.
 const TENTH_REJECTED: Load =
     Load { events_per_second: 1000, rejectable_one_in: 10, keys: 1_000_000 };
 
@@ -47,8 +51,9 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         return;
     }
 
-    // Enable autovacuum, because vacuuming the table of parked events is part of the cost of parking. Disable full-page writes,
-    // because they would make a phase's WAL volume depend on when a checkpoint happens.
+    // Enable autovacuum, because vacuuming the table of parked events is part of the cost of
+    // parking. Disable full-page writes, because they would make a phase's WAL volume depend on
+    // when a checkpoint happens.
     bench.database.sql().alter_system("autovacuum", "on").await;
     bench.database.sql().alter_system("full_page_writes", "off").await;
     if report.selects("parking/kafka") {
@@ -115,8 +120,8 @@ async fn compare_with_baseline(
 
     let fault_seconds = env_number("BENCH_FAULT_SECONDS", DEFAULT_PHASE_SECONDS);
     let baseline_seconds = fault_seconds.min(DEFAULT_PHASE_SECONDS);
-    // The command that starts the fault, such as `kafka-acls`, loads the machine itself. For a fair comparison, the baseline
-    // runs a similar command that changes nothing.
+    // The command that starts the fault, such as `kafka-acls`, loads the machine itself. For a fair
+    // comparison, the baseline runs a similar command that changes nothing.
     let baseline = measure_phase(
         &fixture,
         &relay,
@@ -177,7 +182,8 @@ async fn compare_with_baseline(
     // `repeated` is the number of duplicates that the consumer has received.
     record("repeated", "events", json_number(&statistics, "repeated"), None);
 
-    // Verify the faulty destination too. `parking/tenth/size` has none: its oversized events go to the healthy topic.
+    // Verify the faulty destination too. `parking/tenth/size` has none: its oversized events go to
+    // the healthy topic.
     if !name.ends_with("size") {
         fixture
             .verify_delivery(FAULTY_DESTINATION, fixture.start_consumer(FAULTY_DESTINATION))
@@ -186,7 +192,8 @@ async fn compare_with_baseline(
     fixture.clean_up().await;
 }
 
-/// Writes `load` for `seconds`, runs `fault` two seconds after the start, and waits until all events are confirmed.
+/// Writes `load` for `seconds`, runs `fault` two seconds after the start, and waits until all
+/// events are confirmed.
 async fn measure_phase(
     fixture: &ParkingFixture<'_>,
     relay: &Relay,
@@ -238,7 +245,8 @@ async fn measure_phase(
     }
 }
 
-/// Ends the fault, and calls `write_live_events` repeatedly until nothing is parked or held. Returns how long that took.
+/// Ends the fault, and calls `write_live_events` repeatedly until nothing is parked or held.
+/// Returns how long that took.
 pub(crate) async fn drain_parked(
     fixture: &ParkingFixture<'_>,
     relay: &mut Relay,
@@ -248,7 +256,8 @@ pub(crate) async fn drain_parked(
     let drain = async {
         fixture.stop_rejecting().await;
         let started_at = Instant::now();
-        // In the relay's status, `events` counts the parked events, and `waiting` counts those that are held in memory.
+        // In the relay's status, `events` counts the parked events, and `waiting` counts those that
+        // are held in memory.
         let is_empty =
             |status: &Value| status["parked"]["events"] == 0 && status["parked"]["waiting"] == 0;
         relay.wait_status("an end of the parking", is_empty).await;

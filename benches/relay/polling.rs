@@ -1,15 +1,18 @@
-//! Measures the latency, CPU usage and WAL volume of the relay's polling modes and of its WAL mode, under load and while
-//! idle. These are the benchmarks `polling/…`. The reference is *the loop*, a typical handwritten poller that selects,
-//! sends and marks rows.
+//! Measures the latency, CPU usage and WAL volume of the relay's polling modes and of its WAL mode,
+//! under load and while idle. These are the benchmarks `polling/…`. The reference is *the loop*, a
+//! typical handwritten poller that selects, sends and marks rows.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
 //! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
-//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish`
+//!   returns their CPU seconds.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -29,8 +32,8 @@ const BUSY_EVENTS_PER_SECOND: u64 = 1000;
 const IDLE_EVENTS_PER_SECOND: u64 = 0;
 const EVENTS_PER_TRANSACTION: u64 = 1;
 
-/// The relay's methods of finding new rows, each with the additional columns that it needs: comparing transaction IDs with
-/// snapshots, marking a status column, or reading the WAL.
+/// The relay's methods of finding new rows, each with the additional columns that it needs:
+/// comparing transaction IDs with snapshots, marking a status column, or reading the WAL.
 const METHODS: [(&str, &str); 3] =
     [("snapshots", SEQ_AND_XID_COLUMNS), ("marks", STATUS_COLUMN), ("wal", "")];
 
@@ -56,7 +59,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if !report.selects_any_in("polling/") {
         return;
     }
-    // Enable autovacuum, which the shared server runs without, because marking a row leaves a dead row version behind.
+    // Enable autovacuum, which the shared server runs without, because marking a row leaves a dead
+    // row version behind.
     bench.database.sql().alter_system("autovacuum", "on").await;
     let busy_seconds = env_number("BENCH_SECONDS", MEASURED_SECONDS);
     if report.selects_any_in("polling/busy") {
@@ -133,7 +137,8 @@ struct Fixture {
     settings: Settings,
 }
 
-/// Creates a topic, and `table` with the additional `columns`. `method` is a name in [`METHODS`], or `loop`.
+/// Creates a topic, and `table` with the additional `columns`. `method` is a name in [`METHODS`],
+/// or `loop`.
 async fn create_fixture(bench: &Bench, table: &str, columns: &str, method: &str) -> Fixture {
     let topics = Topics::new(&bench.kafka.brokers(), "polling");
     create_topic(&topics, "bench").await;
@@ -143,7 +148,8 @@ async fn create_fixture(bench: &Bench, table: &str, columns: &str, method: &str)
     sql.run(&create_table_sql_with(table, columns)).await;
     sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
 
-    // `mode: table` means polling. The table's columns determine which of the two polling methods the relay uses.
+    // `mode: table` means polling. The table's columns determine which of the two polling methods
+    // the relay uses.
     let settings = Settings::new(&bench.database, &topics)
         .with("source.postgres.slot", table)
         .with("source.postgres.publication", table)
@@ -187,10 +193,12 @@ async fn run(
     .await;
     sender.wait_until_delivered(bench, fixture, warm_up_events).await;
 
-    // The consumer reports the latencies of each phase separately, so a new phase excludes the warm-up.
+    // The consumer reports the latencies of each phase separately, so a new phase excludes the
+    // warm-up.
     consumer.begin_phase();
-    // A backend's process title is `postgres: ROLE DATABASE`, and a walsender's is `postgres: walsender ROLE`. The sender's
-    // role is named after the database, and nothing else uses that role.
+    // A backend's process title is `postgres: ROLE DATABASE`, and a walsender's is `postgres:
+    // walsender ROLE`. The sender's role is named after the database, and nothing else uses
+    // that role.
     let server = CpuMeter::for_processes_matching(format!("postgres: {role} {role}"));
     let walsender = CpuMeter::for_processes_matching(format!("postgres: walsender {role}"));
     let before = CpuUsage::of(sender.pid());

@@ -1,16 +1,19 @@
-//! Compares the RabbitMQ sink with a plain lapin client that has the same limits: 1,000 unconfirmed messages, and by
-//! default one per key. These are the benchmarks `rabbitmq/…`.
+//! Compares the RabbitMQ sink with a plain lapin client that has the same limits: 1,000 unconfirmed
+//! messages, and by default one per key. These are the benchmarks `rabbitmq/…`.
 //!
-//! The queues have no consumer. After a warm-up, each run counts the publisher confirms for `BENCH_SECONDS`.
+//! The queues have no consumer. After a warm-up, each run counts the publisher confirms for
+//! `BENCH_SECONDS`.
 //!
 //! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//!   `n`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,7 +31,8 @@ use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Set
 use crate::usage::CpuUsage;
 
 const QUEUE: &str = "bench";
-/// The events' aggregate type and routing key. With [`Scenario::routes_by_id`], the routing key is `bench.ID` instead.
+/// The events' aggregate type and routing key. With [`Scenario::routes_by_id`], the routing key is
+/// `bench.ID` instead.
 pub(crate) const ROUTING_KEY: &str = "bench";
 pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
@@ -36,7 +40,8 @@ const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 const QUORUM_QUEUE: (&str, QueueKind) = ("quorum", QueueKind::Quorum);
 const CLASSIC_QUEUE: (&str, QueueKind) = ("classic", QueueKind::Classic);
 const DEFAULT_KEY_COUNT: u64 = 10_000;
-/// The value of [`Scenario::rate`] for a backlog, which is written beforehand and delivered as fast as possible.
+/// The value of [`Scenario::rate`] for a backlog, which is written beforehand and delivered as fast
+/// as possible.
 const BACKLOG_RATE: u64 = 0;
 
 #[derive(Clone, Copy)]
@@ -70,7 +75,8 @@ struct Run {
     events_per_second: f64,
     /// The CPU microseconds per event of the relay or the plain client.
     cpu: f64,
-    /// The mean time until an event's confirm, from its commit or from when the plain client was due to send it.
+    /// The mean time until an event's confirm, from its commit or from when the plain client was
+    /// due to send it.
     latency_millis: f64,
     /// The relay's peak memory, or 0 for the plain client, whose memory is not measured.
     peak_mebibytes: f64,
@@ -121,8 +127,9 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     drop(rabbit);
 }
 
-/// Returns every combination of load, queue type, round trip and key count. Each load and queue type also gets two special
-/// cases: routing keys that contain the event's ID, and a single key that may have 32 unconfirmed messages.
+/// Returns every combination of load, queue type, round trip and key count. Each load and queue
+/// type also gets two special cases: routing keys that contain the event's ID, and a single key
+/// that may have 32 unconfirmed messages.
 fn scenarios() -> Vec<Scenario> {
     let mut all = Vec::new();
     for rate in [BACKLOG_RATE, 1000] {
@@ -163,7 +170,8 @@ impl Scenario {
         format!("rabbitmq/{load}/{keys}keys/{queue}/{round_trip_millis}ms{variant}")
     }
 
-    /// Runs the plain client and the relay alternately, and reports the relay with the client as its reference.
+    /// Runs the plain client and the relay alternately, and reports the relay with the client as
+    /// its reference.
     async fn compare(self, bench: &Bench, report: &mut Report, rabbit: &Rabbit) {
         let round_trip = Duration::from_millis(self.round_trip_millis);
         let proxy = LatencyProxy::start(rabbit.node().port, round_trip).await;
@@ -191,7 +199,8 @@ impl Scenario {
         let name = self.name();
         let mut record = |suffix: &str, unit: &str, value_of: fn(&Run) -> f64| {
             let plain_median = median(plain_runs.iter().map(value_of).collect());
-            // The plain client's memory is not measured and is given as 0, so that result gets no reference.
+            // The plain client's memory is not measured and is given as 0, so that result gets no
+            // reference.
             let reference = (plain_median > 0.0).then_some(plain_median);
             report.record_median(&format!("{name}{suffix}"), unit, reference, &runs, value_of);
         };
@@ -204,7 +213,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the shared table of a backlog, or else creates an empty one. Its publication and slot have the same name.
+    /// Returns the shared table of a backlog, or else creates an empty one. Its publication and
+    /// slot have the same name.
     async fn prepare_table(self, bench: &Bench) -> String {
         if self.is_backlog() {
             return format!("keys_{}", self.keys);
@@ -340,7 +350,8 @@ async fn create_table_and_slot(bench: &Bench, table: &str) {
     create_publication_and_slot(sql, table, table).await;
 }
 
-/// Returns the SQL that commits `count` events in transactions of ten, spread over `keys` ordering keys.
+/// Returns the SQL that commits `count` events in transactions of ten, spread over `keys` ordering
+/// keys.
 fn insert_sql(table: &str, keys: u64, count: u64) -> String {
     format!(
         "DO $$ BEGIN
@@ -355,7 +366,8 @@ fn insert_sql(table: &str, keys: u64, count: u64) -> String {
     )
 }
 
-/// Reports the relay's peak memory when a memory alarm blocks RabbitMQ's publishers for a minute under load.
+/// Reports the relay's peak memory when a memory alarm blocks RabbitMQ's publishers for a minute
+/// under load.
 async fn measure_memory_while_blocked(
     bench: &Bench,
     report: &mut Report,

@@ -1,15 +1,21 @@
-//! Measures what receipts cost, in the benchmarks `receipts/…`. Each runs with receipts, and without them as its reference.
+//! Measures what receipts cost, in the benchmarks `receipts/…`. Each runs with receipts, and
+//! without them as its reference.
 //!
-//! `Bench` has the shared servers and the parameters of all benchmarks. `drain` times the delivery of a backlog, and `steady`
-//! writes events at a fixed rate. An *absolute* result is one without a reference.
+//! `Bench` has the shared servers and the parameters of all benchmarks. `drain` times the delivery
+//! of a backlog, and `steady` writes events at a fixed rate. An *absolute* result is one without a
+//! reference.
 //!
 //! It uses these shared helpers:
 //!
-//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
-//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements. They call the relay the *reader*.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is
+//!   before those rows.
+//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements.
+//!   They call the relay the *reader*.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
 //! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +51,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Reports the median of `value_of` with receipts, and uses the median without them as the reference.
+/// Reports the median of `value_of` with receipts, and uses the median without them as the
+/// reference.
 fn report_both_modes<T>(
     report: &mut Report,
     name: &str,
@@ -61,7 +68,8 @@ pub(crate) async fn query_number(bench: &Bench, query: &str) -> f64 {
     bench.database.sql().value(query).await.unwrap().parse().unwrap()
 }
 
-/// Measures the delivery of a backlog: its rate, the CPU time, and the WAL of the application and the relay together.
+/// Measures the delivery of a backlog: its rate, the CPU time, and the WAL of the application and
+/// the relay together.
 async fn measure_backlog(bench: &Bench, report: &mut Report) {
     let before = query_number(bench, WAL_BYTES_QUERY).await;
     let rows = bench.rows as f64;
@@ -140,7 +148,8 @@ async fn measure_steady_load(bench: &Bench, report: &mut Report) {
     report_both_modes(report, "steady/idle", "writes", &runs, |run| run.idle_writes);
 }
 
-/// Runs a relay for a new `table` at 1,000 events per second, and then lets it idle. `mode` is one of [`MODES`].
+/// Runs a relay for a new `table` at 1,000 events per second, and then lets it idle. `mode` is one
+/// of [`MODES`].
 async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
     // This creates a topic, the table, and a publication and a slot with the table's name.
     let (_topics, settings) = steady::set_up_outbox(bench, table).await;
@@ -163,7 +172,8 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
     let stored_bytes = (query_number(bench, RECEIPT_BYTES_QUERY).await - stored_before) / events;
     assert_eq!(stored_bytes > 0.0, mode == "on");
 
-    // Let the relay store its last progress, and then count the transaction IDs that are used while it is idle.
+    // Let the relay store its last progress, and then count the transaction IDs that are used while
+    // it is idle.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let xid = query_number(bench, NEXT_XID_QUERY).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -173,7 +183,8 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
     SteadyCosts { cpu_seconds, wal_bytes, stored_bytes, idle_writes }
 }
 
-/// Times `pgoutbox trace` and one retention pass in a table of three times `BENCH_ROWS` delivered rows.
+/// Times `pgoutbox trace` and one retention pass in a table of three times `BENCH_ROWS` delivered
+/// rows.
 async fn measure_large_table(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
     let rows = bench.rows * 3;
@@ -206,8 +217,9 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
             report.record_absolute("receipts/large/trace", seconds, "s");
         }
 
-        // Retention deletes only processed rows, so wait until all rows are processed. The relay stores its state as JSON in the
-        // column `polled` of the row `SLOT/state`, even when it reads the WAL. That state has a snapshot, and a row is processed if
+        // Retention deletes only processed rows, so wait until all rows are processed. The relay
+        // stores its state as JSON in the column `polled` of the row `SLOT/state`, even
+        // when it reads the WAL. That state has a snapshot, and a row is processed if
         // its transaction, which is in the column `xid`, is visible in the snapshot.
         let all_processed_query = format!(
             "SELECT pg_visible_in_snapshot((SELECT max(xid) FROM {table}), (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
@@ -232,7 +244,8 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
     report_both_modes(report, "large/retention", "s", &retention_seconds, |seconds| *seconds);
 }
 
-/// Runs `pgoutbox trace` for the first, middle and last row, and returns the longest duration in seconds.
+/// Runs `pgoutbox trace` for the first, middle and last row, and returns the longest duration in
+/// seconds.
 async fn slowest_trace(bench: &Bench, settings: &Settings, table: &str, rows: u64) -> f64 {
     let mut slowest = 0.0;
     // The identity column `seq` numbers the rows from 1.

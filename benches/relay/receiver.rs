@@ -1,5 +1,5 @@
-//! Implements the child process `receive`, which reads a RabbitMQ queue for a benchmark, and reports the latency, order
-//! and duplicates of its events.
+//! Implements the child process `receive`, which reads a RabbitMQ queue for a benchmark, and
+//! reports the latency, order and duplicates of its events.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::seen::ConsumerStatistics;
 
-/// Runs `receive URL QUEUE`. Returns the statistics as JSON once standard input is closed and no more messages arrive.
+/// Runs `receive URL QUEUE`. Returns the statistics as JSON once standard input is closed and no
+/// more messages arrive.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, queue] = arguments else { panic!("receive URL QUEUE") };
     tokio::runtime::Runtime::new().unwrap().block_on(receive(url, queue))

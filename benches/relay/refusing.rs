@@ -1,11 +1,15 @@
-//! Provides the fixture of the benchmarks `parking/…`: an outbox, and a destination that rejects events on demand.
+//! Provides the fixture of the benchmarks `parking/…`: an outbox, and a destination that rejects
+//! events on demand.
 //!
-//! An event is *rejectable* if the broker rejects it while that fault is active. Each payload has the event's `key` and its
-//! number `n`, by which a consumer checks that nothing is lost or reordered.
+//! An event is *rejectable* if the broker rejects it while that fault is active. Each payload has
+//! the event's `key` and its number `n`, by which a consumer checks that nothing is lost or
+//! reordered.
 //!
-//! `Topics` is a set of Kafka topics whose names share a unique prefix, and `Rabbit` is a RabbitMQ virtual host.
+//! `Topics` is a set of Kafka topics whose names share a unique prefix, and `Rabbit` is a RabbitMQ
+//! virtual host.
 //!
-//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//! `n`.
 
 use serde_json::{Value, json};
 
@@ -25,7 +29,8 @@ pub(crate) const HEALTHY_DESTINATION: &str = "well";
 /// The aggregate type whose topic or queue can be made to reject everything.
 pub(crate) const FAULTY_DESTINATION: &str = "ill";
 
-/// An SQL expression for a text above the size limit. Its digits are random, so that it cannot be compressed much.
+/// An SQL expression for a text above the size limit. Its digits are random, so that it cannot be
+/// compressed much.
 const OVERSIZED_TEXT_SQL: &str =
     "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 800))";
 const TOPIC_SIZE_LIMIT: [(&str, &str); 1] = [("max.message.bytes", "20000")];
@@ -34,7 +39,8 @@ const TOPIC_SIZE_LIMIT: [(&str, &str); 1] = [("max.message.bytes", "20000")];
 pub(crate) enum RejectingDestination<'a> {
     /// The relay loses the ACL that lets it write to one of two topics.
     DeniedTopic(&'a PrivateKafka, Topics),
-    /// All events go to the topic [`HEALTHY_DESTINATION`], which gets a size limit that the rejectable ones exceed.
+    /// All events go to the topic [`HEALTHY_DESTINATION`], which gets a size limit that the
+    /// rejectable ones exceed.
     SizeLimitedTopic(Topics),
     /// One of two queues becomes full, with the overflow policy `reject-publish`.
     FullQueue(Rabbit),
@@ -111,7 +117,8 @@ impl<'a> RejectingDestination<'a> {
     }
 }
 
-/// Grants or revokes the relay's permission to write to `topic`. `change` is `--add` or `--remove`, as in `kafka-acls`.
+/// Grants or revokes the relay's permission to write to `topic`. `change` is `--add` or `--remove`,
+/// as in `kafka-acls`.
 fn change_write_acl(kafka: &PrivateKafka, change: &str, topic: &str) {
     let mut arguments = vec![change, "--allow-principal", "User:relay", "--operation", "Write"];
     arguments.extend(["--topic", topic]);
@@ -165,8 +172,8 @@ impl<'a> ParkingFixture<'a> {
         self.destination.set_rejecting(true).await;
     }
 
-    /// Ends the fault. The relay must notice by itself that a destination has recovered. Oversized events were rejected as
-    /// poison, so for those this also requests a retry.
+    /// Ends the fault. The relay must notice by itself that a destination has recovered. Oversized
+    /// events were rejected as poison, so for those this also requests a retry.
     pub(crate) async fn stop_rejecting(&self) {
         self.destination.set_rejecting(false).await;
         if matches!(self.destination, RejectingDestination::SizeLimitedTopic(_)) {
@@ -174,8 +181,9 @@ impl<'a> ParkingFixture<'a> {
         }
     }
 
-    /// Runs the command that ends the fault, although none is active. Commands such as `kafka-acls` load the machine. For a
-    /// fair comparison, a measurement without the fault calls this in place of [`Self::start_rejecting`].
+    /// Runs the command that ends the fault, although none is active. Commands such as `kafka-acls`
+    /// load the machine. For a fair comparison, a measurement without the fault calls this in
+    /// place of [`Self::start_rejecting`].
     pub(crate) async fn reconfigure_without_fault(&self) {
         self.destination.set_rejecting(false).await;
     }
@@ -192,29 +200,34 @@ impl<'a> ParkingFixture<'a> {
         let Load { events_per_second: rate, rejectable_one_in, keys } = load;
         let events_per_transaction = 1;
         let insert = |writer| {
-            // `run_inserts_at_rate` writes from five connections, and `writer` is the index of one. Its keys all leave the remainder
-            // `writer` when divided by 5. No two connections share a key, so a key's events commit in the order of their numbers.
+            // `run_inserts_at_rate` writes from five connections, and `writer` is the index of one.
+            // Its keys all leave the remainder `writer` when divided by 5. No two
+            // connections share a key, so a key's events commit in the order of their numbers.
             let key = format!("(random() * {keys})::int * 5 + {writer}");
             self.insert_sql(rejectable_one_in, &key, events_per_transaction)
         };
         run_inserts_at_rate(self.bench, rate, events_per_transaction, seconds, insert).await;
     }
 
-    /// Returns the SQL that inserts `rows` events that are all rejectable. `key` is an SQL expression for a number.
+    /// Returns the SQL that inserts `rows` events that are all rejectable. `key` is an SQL
+    /// expression for a number.
     pub(crate) fn insert_rejectable_sql(&self, key: &str, rows: u64) -> String {
         let rejectable_one_in = 1;
         self.insert_sql(rejectable_one_in, key, rows)
     }
 
-    /// Returns the SQL that inserts `rows` events, of which one in `rejectable_one_in` is rejectable.
+    /// Returns the SQL that inserts `rows` events, of which one in `rejectable_one_in` is
+    /// rejectable.
     pub(crate) fn insert_sql(&self, rejectable_one_in: u64, key: &str, rows: u64) -> String {
         let table = &self.table;
         let is_rejectable = format!("n % {rejectable_one_in} = 0");
-        // The consumer measures an event's latency from the member `at`, which is in microseconds since 1970.
+        // The consumer measures an event's latency from the member `at`, which is in microseconds
+        // since 1970.
         let write_time =
             "jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)";
         let (aggregate_type, extra_fields) = match self.destination {
-            // An oversized event gets no write time, so that the consumer leaves it out of the latency statistics.
+            // An oversized event gets no write time, so that the consumer leaves it out of the
+            // latency statistics.
             RejectingDestination::SizeLimitedTopic(_) => (
                 format!("'{HEALTHY_DESTINATION}'"),
                 format!(
@@ -240,8 +253,9 @@ impl<'a> ParkingFixture<'a> {
     pub(crate) async fn wait_until_confirmed(&self) {
         let sql = self.bench.database.sql();
         let end = sql.lsn("SELECT pg_current_wal_insert_lsn()").await;
-        // The relay may confirm a tagged position, one byte short of `end`, and the wait would then never finish. WAL records are
-        // aligned to 8 bytes, so the query recognizes such a position by its remainder of 7, and adds the missing byte.
+        // The relay may confirm a tagged position, one byte short of `end`, and the wait would then
+        // never finish. WAL records are aligned to 8 bytes, so the query recognizes such a
+        // position by its remainder of 7, and adds the missing byte.
         let confirmed = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
              FROM pg_replication_slots WHERE slot_name = '{}'",

@@ -1,4 +1,5 @@
-//! Measures the CPU time of starting a relay that loads many subjects from a mock schema registry, over plain HTTP.
+//! Measures the CPU time of starting a relay that loads many subjects from a mock schema registry,
+//! over plain HTTP.
 
 use serde_json::json;
 
@@ -48,7 +49,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     drop_slot(bench, TABLE).await;
 }
 
-/// Returns the CPU time that a relay uses until it streams, by which time it has loaded its schemas.
+/// Returns the CPU time that a relay uses until it streams, by which time it has loaded its
+/// schemas.
 async fn startup_cpu_seconds(bench: &Bench, settings: &Settings) -> f64 {
     let slot = copy_slot(bench, TABLE).await;
     let settings = settings.clone().with("source.postgres.slot", slot.as_str());

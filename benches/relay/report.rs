@@ -1,8 +1,10 @@
-//! Prints the benchmarks' results, and writes each as a line of JSON to `target/bench.jsonl`. A result has a name like a
-//! path, such as `steady/1000/p99`, and `BENCH_ONLY` selects results by prefixes of their names.
+//! Prints the benchmarks' results, and writes each as a line of JSON to `target/bench.jsonl`. A
+//! result has a name like a path, such as `steady/1000/p99`, and `BENCH_ONLY` selects results by
+//! prefixes of their names.
 //!
-//! A result can have a *reference*: a baseline or target with which it is compared. [`Runs`] holds the repeated measurements of the
-//! current pgoutbox executable, and those of an older one if the variable `BENCH_OLD` names it.
+//! A result can have a *reference*: a baseline or target with which it is compared. [`Runs`] holds
+//! the repeated measurements of the current pgoutbox executable, and those of an older one if the
+//! variable `BENCH_OLD` names it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -35,7 +37,8 @@ impl Report {
 
     /// Returns whether any result whose name begins with `group` can be selected.
     pub(crate) fn selects_any_in(&self, group: &str) -> bool {
-        // A prefix can select a part of the group, as `steady/1000` does for `steady`, or it can cover the whole group.
+        // A prefix can select a part of the group, as `steady/1000` does for `steady`, or it can
+        // cover the whole group.
         let overlaps_group =
             |prefix: &String| prefix.starts_with(group) || group.starts_with(prefix);
         self.selected_prefixes.as_ref().is_none_or(|prefixes| prefixes.iter().any(overlaps_group))
@@ -53,7 +56,8 @@ impl Report {
         println!("# {text}");
     }
 
-    /// Prints and writes one result. If there is a `reference` to compare it with, their ratio is included.
+    /// Prints and writes one result. If there is a `reference` to compare it with, their ratio is
+    /// included.
     pub(crate) fn record(&mut self, name: &str, value: f64, unit: &str, reference: Option<f64>) {
         let ratio = reference.map(|reference| value / reference);
         match (reference, ratio) {
@@ -88,8 +92,8 @@ impl Report {
         self.record_median(name, unit, reference, runs, value_of);
     }
 
-    /// Records the median of `value_of` over the current build's runs. If the build in `BENCH_OLD` has run too, a second
-    /// result, `…/beside-old`, has that build's median as its reference.
+    /// Records the median of `value_of` over the current build's runs. If the build in `BENCH_OLD`
+    /// has run too, a second result, `…/beside-old`, has that build's median as its reference.
     pub(crate) fn record_median<T>(
         &mut self,
         name: &str,

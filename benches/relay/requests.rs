@@ -1,13 +1,18 @@
-//! Measures how fast the HTTP and NATS sinks deliver a backlog, in the benchmarks `http/…` and `nats/…`. The reference is
-//! a *bare* client, which sends similar requests with the same concurrency and uses no database.
+//! Measures how fast the HTTP and NATS sinks deliver a backlog, in the benchmarks `http/…` and
+//! `nats/…`. The reference is a *bare* client, which sends similar requests with the same
+//! concurrency and uses no database.
 //!
-//! A *build* is an executable to measure: the current one, and an earlier one if `BENCH_OLD` names it.
+//! A *build* is an executable to measure: the current one, and an earlier one if `BENCH_OLD` names
+//! it.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is
+//!   before those rows.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +43,8 @@ pub(crate) struct RelayRun {
     pub(crate) peak_mib: f64,
 }
 
-/// The receivers of one measurement. Each build gets its own, so that none finds a stream that another has already filled.
+/// The receivers of one measurement. Each build gets its own, so that none finds a stream that
+/// another has already filled.
 struct Servers {
     url: String,
     nats: NatsServer,
@@ -76,7 +82,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                 continue;
             }
 
-            // With added latency, at most `concurrency` events are delivered per round trip. Send as many as fit into `TARGET_RUN_MS`.
+            // With added latency, at most `concurrency` events are delivered per round trip. Send
+            // as many as fit into `TARGET_RUN_MS`.
             let count = match round_trip_ms {
                 0 => bench.rows,
                 _ => (concurrency as u64 * TARGET_RUN_MS / round_trip_ms).min(bench.rows),
@@ -89,7 +96,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                     bare_http(&servers.url, count, concurrency).await
                 } else {
                     let streams = servers.nats.streams().await;
-                    // The bare client needs a JetStream stream for the subject `bare`. The relay creates its own stream.
+                    // The bare client needs a JetStream stream for the subject `bare`. The relay
+                    // creates its own stream.
                     streams.create("bare", json!({})).await;
                     bare_nats(&servers.url, count, concurrency).await
                 };
@@ -105,7 +113,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                     sink["concurrency"] = concurrency.into();
                     run_relay(bench, &workload, build, json!({kind: sink}), count).await
                 };
-                // `run_relay` replaces the sink `out` of these base settings, so nothing goes to standard output.
+                // `run_relay` replaces the sink `out` of these base settings, so nothing goes to
+                // standard output.
                 runs.measure_each_build(&Settings::stdout(&bench.database), run).await;
                 bare_runs.push(bare_rate);
             }
@@ -122,7 +131,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Delivers the first `count` events of the backlog `workload` to `sink`. `build` has the base settings and the executable.
+/// Delivers the first `count` events of the backlog `workload` to `sink`. `build` has the base
+/// settings and the executable.
 pub(crate) async fn run_relay(
     bench: &Bench,
     workload: &Workload,
@@ -157,7 +167,8 @@ pub(crate) async fn run_relay(
     RelayRun { events_per_second: count as f64 / seconds, cpu_micros_per_event, peak_mib }
 }
 
-/// Calls `send` with each number below `count`, up to `concurrency` at a time, and returns the calls per second.
+/// Calls `send` with each number below `count`, up to `concurrency` at a time, and returns the
+/// calls per second.
 pub(crate) async fn measure_rate<F: Future<Output = ()> + Send>(
     count: u64,
     concurrency: usize,
@@ -177,7 +188,8 @@ async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = url.to_owned();
     measure_rate(count, concurrency, move |n| {
-        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32 for a webhook ID.
+        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32
+        // for a webhook ID.
         let request = client
             .post(&url)
             .header("id", format!("{n:036}"))
@@ -195,7 +207,8 @@ async fn bare_nats(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = std::sync::Arc::new(Box::pin(async_nats::connect(url)).await.unwrap());
     measure_rate(count, concurrency, move |n| {
         let client = std::sync::Arc::clone(&client);
-        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32 for a message ID.
+        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32
+        // for a message ID.
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("id", format!("{n:036}"));
         headers.insert("eventType", "Happened");

@@ -1,5 +1,5 @@
-//! Measures the rate of a resend to a webhook that takes 250 ms to answer. The reference is the live delivery of the same
-//! events. These are the benchmarks `resend/…`.
+//! Measures the rate of a resend to a webhook that takes 250 ms to answer. The reference is the
+//! live delivery of the same events. These are the benchmarks `resend/…`.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
     }
 }
 
-/// Delivers events with `keys` ordering keys, and then resends them. Returns the events per second of both, in that order.
+/// Delivers events with `keys` ordering keys, and then resends them. Returns the events per second
+/// of both, in that order.
 async fn measure_live_and_resend_rates(keys: u32) -> [f64; 2] {
     let database = Database::create(Server::Newest, "resend").await;
     let nginx = Nginx::start("return 204;");
@@ -39,8 +40,9 @@ async fn measure_live_and_resend_rates(keys: u32) -> [f64; 2] {
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
 
-    // This waits for the `EVENTS` deliveries that follow the first `earlier_deliveries`, and returns their rate per second.
-    // `wait_for_metric` returns the time at which the counter has reached the given value.
+    // This waits for the `EVENTS` deliveries that follow the first `earlier_deliveries`, and
+    // returns their rate per second. `wait_for_metric` returns the time at which the counter
+    // has reached the given value.
     let rate_after = async |earlier_deliveries: u32| {
         let started_at =
             wait_for_metric(&relay, DELIVERED_METRIC, f64::from(earlier_deliveries + 1)).await;

@@ -1,8 +1,8 @@
-//! Measures the CPU time that routing takes per event, in the benchmarks `routes/…`. They call the router directly in
-//! this process, and need no server.
+//! Measures the CPU time that routing takes per event, in the benchmarks `routes/…`. They call the
+//! router directly in this process, and need no server.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one.
 
 use std::fs;
 use std::hint::black_box;
@@ -41,7 +41,8 @@ pub(crate) fn run_selected(report: &mut Report) {
     }
 
     let literal = |number: usize| format!("{{match: {{event_type: Type{number}}}, topic: events}}");
-    // This matches the same events as `literal`. The redundant `0*` keeps the pattern from being a plain string.
+    // This matches the same events as `literal`. The redundant `0*` keeps the pattern from being a
+    // plain string.
     let regex = |number: usize| {
         format!("{{match: {{event_type: {{regex: 'Type0*{number}'}}}}, topic: events}}")
     };
@@ -49,8 +50,9 @@ pub(crate) fn run_selected(report: &mut Report) {
     report_many_routes(report, "regex", &regex);
 }
 
-/// Reports the cost of 20 routes and of one route per event type, relative to a single route. `route` returns the YAML
-/// that matches the event type with a given number. The last route of each list takes the remaining events.
+/// Reports the cost of 20 routes and of one route per event type, relative to a single route.
+/// `route` returns the YAML that matches the event type with a given number. The last route of each
+/// list takes the remaining events.
 fn report_many_routes(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> String) {
     let routes = |count: usize| {
         let mut routes: Vec<String> = (1..count).map(route).collect();
@@ -66,8 +68,8 @@ fn report_many_routes(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> 
     }
 }
 
-/// Returns the median CPU nanoseconds per event for each comma-separated list of routes. The lists are measured
-/// alternately, because a shared machine's speed drifts.
+/// Returns the median CPU nanoseconds per event for each comma-separated list of routes. The lists
+/// are measured alternately, because a shared machine's speed drifts.
 fn measure<const N: usize>(routes: [String; N]) -> [f64; N] {
     let mut setups = routes.map(|routes| (build_router_and_events(&routes), Vec::new()));
     for _ in 0..RUNS {
@@ -113,7 +115,8 @@ fn run(router: &mut Router, events: &[OutboxEvent]) -> f64 {
     (cpu_nanos() - nanos_before) as f64 / EVENTS_PER_RUN as f64
 }
 
-/// Returns this thread's CPU time so far, which is the first field of `schedstat` (see Linux's "Scheduler Statistics").
+/// Returns this thread's CPU time so far, which is the first field of `schedstat` (see Linux's
+/// "Scheduler Statistics").
 fn cpu_nanos() -> u64 {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     text.split(' ').next().unwrap().parse().unwrap()

@@ -1,5 +1,5 @@
-//! Provides what most benchmarks need to run a relay: a slot for each run, a wait for a metric, and [`Runs`], which
-//! measures the current build alternately with an older one.
+//! Provides what most benchmarks need to run a relay: a slot for each run, a wait for a metric, and
+//! [`Runs`], which measures the current build alternately with an older one.
 //!
 //! `Bench` has the servers that the benchmarks share. A *build* is a pgoutbox executable.
 
@@ -26,8 +26,8 @@ impl<T> Runs<T> {
         Self { current_build: Vec::new(), old_build: Vec::new() }
     }
 
-    /// Calls `run` once for each build, with `settings` that name its executable, and stores the results. The builds
-    /// alternate because a shared machine's speed drifts.
+    /// Calls `run` once for each build, with `settings` that name its executable, and stores the
+    /// results. The builds alternate because a shared machine's speed drifts.
     pub(crate) async fn measure_each_build(
         &mut self,
         settings: &Settings,
@@ -60,8 +60,9 @@ pub(crate) fn unique_name() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Waits until `slot` is inactive, and drops it if it exists. The slot can be missing after a backfill, because the relay
-/// creates it only after sending the existing rows, and a benchmark may stop the relay before that.
+/// Waits until `slot` is inactive, and drops it if it exists. The slot can be missing after a
+/// backfill, because the relay creates it only after sending the existing rows, and a benchmark may
+/// stop the relay before that.
 pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     let sql = bench.database.sql();
     let from_clause = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
@@ -73,7 +74,8 @@ pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     sql.run(&format!("SELECT pg_drop_replication_slot(slot_name) {from_clause}")).await;
 }
 
-/// Waits until the relay's `metric` is at least `value`, and returns the time of the scrape that showed it.
+/// Waits until the relay's `metric` is at least `value`, and returns the time of the scrape that
+/// showed it.
 pub(crate) async fn wait_for_metric(relay: &Relay, metric: &str, value: f64) -> Instant {
     let deadline = Instant::now() + METRIC_TIMEOUT;
     loop {

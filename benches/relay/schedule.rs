@@ -1,21 +1,26 @@
-//! Measures scheduled events, which the relay moves from a schedule table to its outbox when they are due. These are the
-//! benchmarks `schedule/…`.
+//! Measures scheduled events, which the relay moves from a schedule table to its outbox when they
+//! are due. These are the benchmarks `schedule/…`.
 //!
-//! With `BENCH_ROWS` rows pending, they measure the idle cost, how late due events arrive, and the latency of live events
-//! during a burst of due ones. The first two are repeated while an old snapshot keeps deleted rows from being vacuumed.
+//! With `BENCH_ROWS` rows pending, they measure the idle cost, how late due events arrive, and the
+//! latency of live events during a burst of due ones. The first two are repeated while an old
+//! snapshot keeps deleted rows from being vacuumed.
 //!
-//! *Live* events are written directly to the outbox, with the helpers of the steady-rate benchmark, `steady`. The last
-//! argument of `report.record` is the reference value with which the result is compared.
+//! *Live* events are written directly to the outbox, with the helpers of the steady-rate benchmark,
+//! `steady`. The last argument of `report.record` is the reference value with which the result is
+//! compared.
 //!
-//! A consumer in a child process measures the latencies. It keeps separate statistics for each *phase*, and `begin_phase` starts
-//! the next one.
+//! A consumer in a child process measures the latencies. It keeps separate statistics for each
+//! *phase*, and `begin_phase` starts the next one.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
 //! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
-//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//!   `n`.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +95,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     written_events += write_live(steady::WARM_UP_SECONDS).await;
     wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
 
-    // Measure the lateness. The consumer times an event from its field `at`, here the due time, and ignores events without it.
+    // Measure the lateness. The consumer times an event from its field `at`, here the due time, and
+    // ignores events without it.
     consumer.begin_phase();
     // `due` is the due time in the SQL of `schedule`, and `at` is in microseconds since 1970.
     let timed_payload = format!(
@@ -99,8 +105,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     written_events += schedule(bench, TIMED_EVENTS, STEADY_DELAY_SQL, &timed_payload).await;
     wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
 
-    // Measure live events while a burst of scheduled events is due at once. The burst has no field `at`, so the consumer
-    // ignores it.
+    // Measure live events while a burst of scheduled events is due at once. The burst has no field
+    // `at`, so the consumer ignores it.
     written_events += schedule(bench, bench.rows / 10, "interval '0'", PAYLOAD_SQL).await;
     consumer.begin_phase();
     let began = Instant::now();
@@ -117,7 +123,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
     relay.terminate().await;
 
-    // Hold a snapshot, as `pg_dump` would, and cancel many overdue rows, which then cannot be vacuumed.
+    // Hold a snapshot, as `pg_dump` would, and cancel many overdue rows, which then cannot be
+    // vacuumed.
     let snapshot_holder = bench.database.connect().await;
     snapshot_holder.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     schedule(bench, bench.rows, "interval '-1 hour'", PAYLOAD_SQL).await;
@@ -150,8 +157,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     drop_slot(bench, OUTBOX).await;
 }
 
-/// Schedules `rows` events, and returns that number. `delay` and `payload` are SQL expressions of the row's number `n`,
-/// and `payload` can also use the due time `due`.
+/// Schedules `rows` events, and returns that number. `delay` and `payload` are SQL expressions of
+/// the row's number `n`, and `payload` can also use the due time `due`.
 async fn schedule(bench: &Bench, rows: u64, delay: &str, payload: &str) -> u64 {
     let sql = format!(
         "INSERT INTO pgoutbox.scheduled_timers (id, aggregate_type, aggregate_id, event_type, payload, deliver_at)
@@ -167,7 +174,8 @@ async fn measure_idle_costs(bench: &Bench, settings: &Settings) -> IdleCosts {
     const WAL_BYTES_QUERY: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
     let mut relay = Relay::streaming(settings).await;
     Relay::run_command_line(settings, "pgoutbox wait");
-    // Wait until the relay has stored its progress and the server has logged its running transactions, which both write WAL.
+    // Wait until the relay has stored its progress and the server has logged its running
+    // transactions, which both write WAL.
     tokio::time::sleep(Duration::from_secs(30)).await;
 
     let wal_before = query_number(bench, WAL_BYTES_QUERY).await;
@@ -187,7 +195,8 @@ async fn measure_idle_costs(bench: &Bench, settings: &Settings) -> IdleCosts {
     IdleCosts { cpu_percent, wal_bytes }
 }
 
-/// Returns the CPU seconds so far, by process ID, of the database's backends for the role `postgres`, which the relay uses.
+/// Returns the CPU seconds so far, by process ID, of the database's backends for the role
+/// `postgres`, which the relay uses.
 fn backend_cpu_seconds(bench: &Bench) -> std::collections::HashMap<u32, f64> {
     let seconds = |pid| {
         let schedstat = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;

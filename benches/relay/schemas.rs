@@ -1,13 +1,17 @@
-//! Measures how Avro encoding, JSON Schema validation and tracing each affect the delivery of a backlog. These are the
-//! benchmarks `schemas/…`, and their reference is the plain delivery of the same rows.
+//! Measures how Avro encoding, JSON Schema validation and tracing each affect the delivery of a
+//! backlog. These are the benchmarks `schemas/…`, and their reference is the plain delivery of the
+//! same rows.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
-//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements. They call the relay the *reader*.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is
+//!   before those rows.
+//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements.
+//!   They call the relay the *reader*.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
 
 use serde_json::{Value, json};
 
@@ -21,8 +25,9 @@ use crate::run::{drop_slot, old_build};
 
 const TABLE: &str = "schemas";
 const ROWS_PER_TRANSACTION: u32 = 10;
-/// The SQL for a column that gives every row a W3C `traceparent`: version `00`, a random trace ID, a fixed parent ID, and
-/// the flags. The flags are `01` (sampled) for 1% of the rows, and `00` for the rest.
+/// The SQL for a column that gives every row a W3C `traceparent`: version `00`, a random trace ID,
+/// a fixed parent ID, and the flags. The flags are `01` (sampled) for 1% of the rows, and `00` for
+/// the rest.
 const TRACE_COLUMN: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
 /// An SQL expression for the payload of row `n`: an order of about 400 bytes, with 15 values.
 const ORDER_PAYLOAD_SQL: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
@@ -84,7 +89,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     // This has one list of measurements for each variant.
     let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
     for round in 0..bench.runs {
-        // Each round starts with a different variant, so that no variant always has the same position in a round.
+        // Each round starts with a different variant, so that no variant always has the same
+        // position in a round.
         for offset in 0..variants.len() {
             let index = (offset + round) % variants.len();
             let (name, settings) = &variants[index];

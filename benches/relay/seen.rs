@@ -1,5 +1,6 @@
-//! Collects the statistics of a benchmark's consumer: the latency of the events, their duplicates, and whether each key
-//! stays in order. Latency is reported for each *phase*, such as the warm-up and the measured period.
+//! Collects the statistics of a benchmark's consumer: the latency of the events, their duplicates,
+//! and whether each key stays in order. Latency is reported for each *phase*, such as the warm-up
+//! and the measured period.
 //!
 //! The consumer is a child process, which the benchmark controls through standard input:
 //!
@@ -17,11 +18,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-/// The text in a JSON payload that precedes the time at which it was written, in microseconds since 1970.
+/// The text in a JSON payload that precedes the time at which it was written, in microseconds
+/// since 1970.
 pub(crate) const WRITE_TIME_FIELD: &str = "\"at\": ";
 /// The text that precedes an event's unique number, which increases within each key.
 const NUMBER_FIELD: &str = "\"n\": ";
-/// The text that precedes an event's key. Only events with a key and a number are checked for order and duplicates.
+/// The text that precedes an event's key. Only events with a key and a number are checked for order
+/// and duplicates.
 const KEY_FIELD: &str = "\"key\": ";
 
 /// After this many consecutive empty polls, the consumer stops waiting for the expected events.
@@ -47,7 +50,8 @@ pub(crate) struct ConsumerStatistics {
 struct Phase {
     /// The time from each event's write to its arrival.
     latencies_micros: Vec<u64>,
-    /// The arrival times of the first and the last timed event, in microseconds since 1970, or `None` before the first.
+    /// The arrival times of the first and the last timed event, in microseconds since 1970, or
+    /// `None` before the first.
     arrival_span: Option<(u64, u64)>,
 }
 
@@ -74,7 +78,8 @@ impl ConsumerStatistics {
         }
     }
 
-    /// Records the arrival of an event. Its latency is measured only if the payload has a write time.
+    /// Records the arrival of an event. Its latency is measured only if the payload has a write
+    /// time.
     pub(crate) fn record_event(&mut self, payload: &[u8]) {
         self.consecutive_empty_polls = 0;
         self.begin_phase_if_requested();
@@ -96,8 +101,9 @@ impl ConsumerStatistics {
         }
     }
 
-    /// Counts the event if it is a duplicate, or if a later event of its key has already arrived. A duplicate never counts as
-    /// out of order, because the relay guarantees the order only of first deliveries.
+    /// Counts the event if it is a duplicate, or if a later event of its key has already arrived. A
+    /// duplicate never counts as out of order, because the relay guarantees the order only of
+    /// first deliveries.
     fn check_order(&mut self, key: u64, number: u64) {
         if !self.received_numbers.insert(number) {
             self.duplicates += 1;
@@ -136,7 +142,8 @@ impl ConsumerStatistics {
 }
 
 impl Phase {
-    /// Returns the phase's event count, its events per second, and its latencies in milliseconds. `most` is the maximum.
+    /// Returns the phase's event count, its events per second, and its latencies in milliseconds.
+    /// `most` is the maximum.
     fn finish(mut self) -> Value {
         let latencies = &mut self.latencies_micros;
         latencies.sort_unstable();

@@ -1,10 +1,13 @@
-//! Delivers the same backlog with 1, 2 and 4 shards, and reports the throughput and the CPU time per event relative to one
-//! shard. The benchmarks `shards/kafka/…` drain all of it to a local broker. In `shards/latency/…`, the round trip to
-//! RabbitMQ limits the rate, and only a sample of a few seconds is measured.
+//! Delivers the same backlog with 1, 2 and 4 shards, and reports the throughput and the CPU time
+//! per event relative to one shard. The benchmarks `shards/kafka/…` drain all of it to a local
+//! broker. In `shards/latency/…`, the round trip to RabbitMQ limits the rate, and only a sample of
+//! a few seconds is measured.
 //!
-//! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it. The relays route each event by its aggregate type.
+//! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it. The relays route
+//! each event by its aggregate type.
 //!
-//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//! `n`.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +33,8 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// A latency-bound run ends after this time, while every shard still has a backlog.
 const SAMPLE_DURATION: Duration = Duration::from_secs(4);
 
-/// A sample begins when every shard has delivered this many events, which excludes connecting and filling the window.
+/// A sample begins when every shard has delivered this many events, which excludes connecting and
+/// filling the window.
 const WARM_UP_EVENTS: f64 = 600.0;
 
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
@@ -38,7 +42,8 @@ const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 /// The time limit for delivering a whole backlog. A run that reaches it fails.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The events' aggregate type, which is also their routing key and the name of the exchange, the queue and the topic.
+/// The events' aggregate type, which is also their routing key and the name of the exchange, the
+/// queue and the topic.
 const DESTINATION: &str = "bench";
 
 /// How the events of a backlog are distributed over transactions and aggregates.
@@ -52,8 +57,9 @@ struct Distribution {
 /// Consecutive events belong to different aggregates.
 const SPREAD: Distribution = Distribution { events_per_transaction: 10, key: "n % 10000" };
 
-/// Each transaction is a burst of one aggregate's events. The default window of 15,000 events holds only 30 such bursts.
-/// RabbitMQ gets one event per aggregate and round trip, so each relay can send only 30 events per round trip.
+/// Each transaction is a burst of one aggregate's events. The default window of 15,000 events holds
+/// only 30 such bursts. RabbitMQ gets one event per aggregate and round trip, so each relay can
+/// send only 30 events per round trip.
 const BURSTS: Distribution = Distribution { events_per_transaction: 500, key: "i" };
 
 /// A configuration and a backlog, which are measured with each number of shards.
@@ -63,7 +69,8 @@ struct Case {
     distribution: Distribution,
     rows: u64,
     runs: usize,
-    /// [`SAMPLE_DURATION`] to measure a sample after a warm-up, or [`DRAIN_TIMEOUT`] to measure the whole backlog.
+    /// [`SAMPLE_DURATION`] to measure a sample after a warm-up, or [`DRAIN_TIMEOUT`] to measure
+    /// the whole backlog.
     time_limit: Duration,
 }
 
@@ -75,7 +82,8 @@ struct Run {
     server_cpu_micros: f64,
 }
 
-/// Runs those of these benchmarks that are selected. `bench` has the servers, and the numbers of rows and runs.
+/// Runs those of these benchmarks that are selected. `bench` has the servers, and the numbers of
+/// rows and runs.
 pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if report.selects_any_in("shards/kafka") {
         measure_local_kafka(bench, report).await;
@@ -136,7 +144,8 @@ async fn measure_distant_rabbitmq(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Measures and reports `case` with each number of shards. `reset_broker` resets the broker before each run.
+/// Measures and reports `case` with each number of shards. `reset_broker` resets the broker before
+/// each run.
 async fn compare(bench: &Bench, report: &mut Report, case: &Case, reset_broker: impl Fn()) {
     if !report.selects_any_in(&case.name) {
         return;
@@ -146,7 +155,8 @@ async fn compare(bench: &Bench, report: &mut Report, case: &Case, reset_broker: 
         let sql = bench.database.sql();
         let table = unique_name();
         sql.run(&create_table_sql_with(&table, SEQ_AND_XID_COLUMNS)).await;
-        // All sets are initialized before the rows are written, so that each finds the same backlog.
+        // All sets are initialized before the rows are written, so that each finds the same
+        // backlog.
         let sets = SHARD_COUNTS.map(|shard_count| init(bench, case, &table, shard_count));
         let rows = write(bench, case, &table).await;
         for ((settings, shard_count), runs) in sets.iter().zip(SHARD_COUNTS).zip(&mut runs) {
@@ -176,7 +186,8 @@ async fn compare(bench: &Bench, report: &mut Report, case: &Case, reset_broker: 
     }
 }
 
-/// Initializes a set of shards under a unique name, so that each set reads the whole backlog, and returns its settings.
+/// Initializes a set of shards under a unique name, so that each set reads the whole backlog, and
+/// returns its settings.
 fn init(bench: &Bench, case: &Case, table: &str, shard_count: u16) -> Settings {
     let slot = unique_name();
     let settings = (case.settings.clone().with_shards(shard_count))
@@ -244,7 +255,8 @@ async fn drain(
         if events >= rows || took >= time_limit {
             break (events, took);
         }
-        // Scrapes cost relay CPU, so sleep for a third of the estimated remaining time, between 10 and 250 ms.
+        // Scrapes cost relay CPU, so sleep for a third of the estimated remaining time, between 10
+        // and 250 ms.
         let remaining = took.as_secs_f64() * (rows - events) / events.max(1.0);
         tokio::time::sleep(Duration::from_secs_f64((remaining / 3.0).clamp(0.01, 0.25))).await;
     };
@@ -281,7 +293,8 @@ async fn sum_metric(relays: &[Relay], metric: &str) -> f64 {
     sum
 }
 
-/// Returns the process IDs of the relays' backends, including walsenders. Their role is named after the database.
+/// Returns the process IDs of the relays' backends, including walsenders. Their role is named after
+/// the database.
 async fn backend_pids(bench: &Bench) -> Vec<u32> {
     let query = "SELECT pid FROM pg_stat_activity WHERE usename = current_database()";
     let rows = bench.database.sql().rows(query).await;

@@ -1,5 +1,5 @@
-//! Measures how fast the SQS sink, with its default settings, delivers a backlog of 10,000 keys to a mock FIFO queue at a
-//! round trip of 20 ms.
+//! Measures how fast the SQS sink, with its default settings, delivers a backlog of 10,000 keys to
+//! a mock FIFO queue at a round trip of 20 ms.
 //!
 //! | Benchmark | Quota | Reference |
 //! |---|---|---|
@@ -24,7 +24,8 @@ const EVENTS_PER_BATCH: u32 = 10;
 const CONCURRENT_CALLS: usize = 32;
 const QUOTA_CALLS_PER_SECOND: u32 = 300;
 const MAX_BACKLOG_EVENTS: u64 = 150_000;
-/// These events take 20 s under the quota, which is long enough for the relay to park one that keeps failing.
+/// These events take 20 s under the quota, which is long enough for the relay to park one that
+/// keeps failing.
 const MAX_QUOTA_EVENTS: u64 = 60_000;
 
 struct SqsRun {
@@ -81,12 +82,14 @@ fn record(report: &mut Report, name: &str, reference_rate: f64, runs: &Runs<SqsR
         run.calls.throttled_calls as f64
     });
 
-    // This is the total of all runs, because a median would hide a single run that has parked events.
+    // This is the total of all runs, because a median would hide a single run that has parked
+    // events.
     let parked_events = runs.current_build.iter().map(|run| run.parked_events).sum();
     report.record_absolute(&format!("{name}/parked"), parked_events, "events");
 }
 
-/// Delivers the first `count` events of `workload` to a new mock, which has a `quota` of calls per second if one is given.
+/// Delivers the first `count` events of `workload` to a new mock, which has a `quota` of calls per
+/// second if one is given.
 async fn measure_relay(
     bench: &Bench,
     workload: &Workload,
@@ -111,7 +114,8 @@ async fn measure_relay(
 /// Returns how many events were ever parked in the database. No relay may be running.
 async fn total_parked_events(bench: &Bench) -> f64 {
     let sql = bench.database.sql();
-    // A session reports its last statistics when it ends. The relay's role has the name of the database.
+    // A session reports its last statistics when it ends. The relay's role has the name of the
+    // database.
     let sessions = "SELECT pid FROM pg_stat_activity WHERE usename = current_database()";
     wait_until("the relay's sessions to end", async || {
         sql.rows(sessions).await.is_empty().then_some(())
@@ -123,7 +127,8 @@ async fn total_parked_events(bench: &Bench) -> f64 {
     sql.value(inserts).await.unwrap().parse().unwrap()
 }
 
-/// Sends `count` messages that are about as large as the relay's, and returns the messages per second.
+/// Sends `count` messages that are about as large as the relay's, and returns the messages per
+/// second.
 async fn measure_plain_client(count: u64) -> f64 {
     let mock = SqsMock::start(/* max_calls_per_second */ None).await;
     let entry = |index: u32| {

@@ -1,5 +1,5 @@
-//! Provides the mock of SQS for the benchmarks `sqs/…`. It shares the CPU with the relay, so it neither parses nor stores
-//! messages, and only acknowledges the IDs of a batch's entries.
+//! Provides the mock of SQS for the benchmarks `sqs/…`. It shares the CPU with the relay, so it
+//! neither parses nor stores messages, and only acknowledges the IDs of a batch's entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,8 @@ impl Drop for SqsMock {
 
 struct Queue {
     max_calls_per_second: Option<u32>,
-    /// The state of a token bucket: each accepted call advances this time by its share of a second.
+    /// The state of a token bucket: each accepted call advances this time by its share of a
+    /// second.
     quota_used_until: Instant,
     counts: CallCounts,
 }
@@ -118,7 +119,8 @@ async fn respond(
     Ok(Response::builder().status(status).body(text).unwrap())
 }
 
-/// Returns a JSON object for each entry of `request`. The search cannot match in a message, whose quotes are escaped.
+/// Returns a JSON object for each entry of `request`. The search cannot match in a message, whose
+/// quotes are escaped.
 fn acknowledge_entries(request: &str) -> Vec<String> {
     let acknowledge = |from_id: &str| {
         let (id, _rest) = from_id.split_once('"').unwrap();

@@ -1,19 +1,24 @@
-//! Measures the latency and CPU time of an event at constant, everyday rates, in the benchmarks `steady/…`. The reference
-//! is a *bare* producer, which generates its events in memory. The benchmarks `start` and `idle` are here too, as is the
-//! load generator that the other benchmarks use.
+//! Measures the latency and CPU time of an event at constant, everyday rates, in the benchmarks
+//! `steady/…`. The reference is a *bare* producer, which generates its events in memory. The
+//! benchmarks `start` and `idle` are here too, as is the load generator that the other benchmarks
+//! use.
 //!
-//! A consumer in a child process measures the latency. It reports each *phase*, such as the warm-up, separately. A
-//! `rate` is always in events per second. A *build* is an executable to measure: the current one, and an earlier one if
-//! `BENCH_OLD` names it.
+//! A consumer in a child process measures the latency. It reports each *phase*, such as the
+//! warm-up, separately. A `rate` is always in events per second. A *build* is an executable to
+//! measure: the current one, and an earlier one if `BENCH_OLD` names it.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
-//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
-//!   it with, or as an *absolute* value without one.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
-//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
-//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the
+//!   number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result
+//!   either with a *reference* value to compare it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//!   `n`.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events'
+//!   aggregate type, here `bench`.
 
 use std::time::Duration;
 
@@ -101,7 +106,8 @@ async fn compare_with_bare_producer(
     record("broker", "% of a core", |run| run.broker);
 }
 
-/// Creates a topic, and a table, publication and slot called `name`. Initializes a relay for them, and returns its settings.
+/// Creates a topic, and a table, publication and slot called `name`. Initializes a relay for them,
+/// and returns its settings.
 pub(crate) async fn set_up_outbox(bench: &Bench, name: &str) -> (Topics, Settings) {
     let topics = Topics::new(&bench.kafka.brokers(), "steady");
     create_topic(&topics, "bench").await;
@@ -211,7 +217,8 @@ pub(crate) async fn write_at_rate(
     write_to_topics(bench, table, topic_count, rate, events_per_transaction, seconds).await
 }
 
-/// Writes like [`write_at_rate`], but picks one of `topic_count` aggregate types at random: `bench`, `bench1` and so on.
+/// Writes like [`write_at_rate`], but picks one of `topic_count` aggregate types at random:
+/// `bench`, `bench1` and so on.
 pub(crate) async fn write_to_topics(
     bench: &Bench,
     table: &str,
@@ -220,8 +227,9 @@ pub(crate) async fn write_to_topics(
     events_per_transaction: u64,
     seconds: u64,
 ) -> u64 {
-    // `nullif` omits the number 0 from the aggregate type. Each event has a random key. Its payload has the time of its insert
-    // in the field `at`, in microseconds since 1970, from which the consumer measures the latency.
+    // `nullif` omits the number 0 from the aggregate type. Each event has a random key. Its payload
+    // has the time of its insert in the field `at`, in microseconds since 1970, from which the
+    // consumer measures the latency.
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
          SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topic_count}), 0)),
@@ -232,8 +240,9 @@ pub(crate) async fn write_to_topics(
     run_inserts_at_rate(bench, rate, events_per_transaction, seconds, |_| insert.clone()).await
 }
 
-/// Writes events at `rate` for `seconds` from five connections, and returns their number. `insert` gets a connection's
-/// index, and returns the SQL of its transactions, which must insert `events_per_transaction` rows.
+/// Writes events at `rate` for `seconds` from five connections, and returns their number. `insert`
+/// gets a connection's index, and returns the SQL of its transactions, which must insert
+/// `events_per_transaction` rows.
 pub(crate) async fn run_inserts_at_rate(
     bench: &Bench,
     rate: u64,
@@ -244,7 +253,8 @@ pub(crate) async fn run_inserts_at_rate(
     const WRITERS: u64 = 5;
     const MAX_CALLS_PER_SECOND: u64 = 200;
 
-    // Each writer calls a procedure once per transaction. At high rates, one call commits several transactions.
+    // Each writer calls a procedure once per transaction. At high rates, one call commits several
+    // transactions.
     let transactions_per_second = rate / events_per_transaction / WRITERS;
     let calls_per_second = transactions_per_second.min(MAX_CALLS_PER_SECOND);
     let transactions_per_call = transactions_per_second / calls_per_second;
@@ -253,11 +263,12 @@ pub(crate) async fn run_inserts_at_rate(
     let mut tasks = Vec::new();
     for writer in 0..WRITERS {
         let sql = bench.database.connect().await;
-        // The shared server commits asynchronously by default. That would add to the measured latency, because the walsender would
-        // have to wait for the WAL writer's next flush.
+        // The shared server commits asynchronously by default. That would add to the measured
+        // latency, because the walsender would have to wait for the WAL writer's next
+        // flush.
         sql.run("SET synchronous_commit = on").await;
-        // The insert runs in a procedure, which caches its plan. At 1,000 events/s, planning each insert would occupy a whole core
-        // of a slow machine.
+        // The insert runs in a procedure, which caches its plan. At 1,000 events/s, planning each
+        // insert would occupy a whole core of a slow machine.
         let insert = insert(writer);
         sql.run(&format!(
             "CREATE PROCEDURE pg_temp.write_turn() LANGUAGE plpgsql
@@ -282,7 +293,8 @@ pub(crate) async fn run_inserts_at_rate(
     WRITERS * calls_per_second * seconds * transactions_per_call * events_per_transaction
 }
 
-/// Reports how long a starting relay takes to deliver a few waiting events, and its CPU usage while it is then idle.
+/// Reports how long a starting relay takes to deliver a few waiting events, and its CPU usage while
+/// it is then idle.
 async fn measure_start_and_idle(bench: &Bench, report: &mut Report) {
     let (_topics, settings) = set_up_outbox(bench, "idle_outbox").await;
     let mut runs = Runs::empty();

@@ -1,9 +1,10 @@
-//! Measures what a relay costs PostgreSQL while the outbox tables of 1,000 tenants are idle, both when it reads the WAL and
-//! when it polls the tables. These are the benchmarks `tenants/…`.
+//! Measures what a relay costs PostgreSQL while the outbox tables of 1,000 tenants are idle, both
+//! when it reads the WAL and when it polls the tables. These are the benchmarks `tenants/…`.
 //!
-//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
-//! compare it with, or as an *absolute* value without one. A `CpuMeter` measures the processes whose command lines contain a given
-//! text, and `finish` returns their CPU seconds.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either
+//! with a *reference* value to compare it with, or as an *absolute* value without one. A `CpuMeter`
+//! measures the processes whose command lines contain a given text, and `finish` returns their CPU
+//! seconds.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,11 @@ use crate::usage::CpuMeter;
 
 const TENANTS: u32 = 1000;
 const WARM_UP: Duration = Duration::from_secs(20);
-/// The default length of a run, which is the interval between two rounds of the relay's background audit. A shorter run
-/// would either miss the audit, or overstate its share of the CPU time.
+/// The default length of a run, which is the interval between two rounds of the relay's background
+/// audit. A shorter run would either miss the audit, or overstate its share of the CPU time.
 const AUDIT_PERIOD_SECONDS: u64 = 300;
-/// How often a *busy* server commits to an unrelated table. A *quiet* one has no writes but the relay's.
+/// How often a *busy* server commits to an unrelated table. A *quiet* one has no writes but the
+/// relay's.
 const UNRELATED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Run {
@@ -57,13 +59,15 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Starts a server with the tenants' tables, and measures a relay whose `source.postgres.mode` is `mode`.
+/// Starts a server with the tenants' tables, and measures a relay whose `source.postgres.mode` is
+/// `mode`.
 async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
     let postgres = PrivatePostgres::start(Server::Newest, &[("autovacuum", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "tenants").await;
     for n in 0..TENANTS {
         let table = create_table_sql_with(&format!("tenant_{n}.outbox"), SEQ_AND_XID_COLUMNS);
-        // A polling relay finds new rows by their transaction ID `xid` and their sequence number `seq`.
+        // A polling relay finds new rows by their transaction ID `xid` and their sequence number
+        // `seq`.
         let index = format!("CREATE INDEX ON tenant_{n}.outbox (xid, seq)");
         database.sql().run(&format!("CREATE SCHEMA tenant_{n}; {table}; {index}")).await;
     }
@@ -98,8 +102,8 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let next_xid = async || -> f64 {
         sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await.unwrap().parse().unwrap()
     };
-    // An ordinary backend's process title is `postgres: ROLE DATABASE`, and both have the same name here. A walsender's
-    // is `postgres: walsender ROLE`.
+    // An ordinary backend's process title is `postgres: ROLE DATABASE`, and both have the same name
+    // here. A walsender's is `postgres: walsender ROLE`.
     let meters = [role, "walsender"]
         .map(|prefix| CpuMeter::for_processes_matching(format!("postgres: {prefix} {role}")));
     let mut next_xid_without_relay = next_xid().await;
@@ -114,7 +118,8 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
 
     let cpu_seconds: f64 = meters.map(CpuMeter::finish).iter().sum();
     let server = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
-    // Each write transaction uses one transaction ID. Any IDs beyond those of the inserts above were used by the relay.
+    // Each write transaction uses one transaction ID. Any IDs beyond those of the inserts above
+    // were used by the relay.
     let writes = next_xid().await - next_xid_without_relay;
 
     relay.terminate().await;

@@ -13,7 +13,8 @@ const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 /// Returns the CPU seconds that a process has used so far, or `None` if it no longer exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The fields are counted from the end of the command name, which is in parentheses and can contain spaces.
+    // The fields are counted from the end of the command name, which is in parentheses and can
+    // contain spaces.
     let (_, after_command) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = after_command.split_whitespace().collect();
     // `utime` and `stime` are fields 14 and 15 in proc(5), and `fields` begins with field 3.
@@ -37,7 +38,8 @@ pub(crate) fn peak_memory(pid: u32) -> f64 {
     line.trim_end_matches("kB").trim().parse::<f64>().unwrap() * 1024.0
 }
 
-/// Resets the peak memory of a process that serves several runs, and returns its CPU seconds so far.
+/// Resets the peak memory of a process that serves several runs, and returns its CPU seconds so
+/// far.
 pub(crate) fn reset_peak_memory_and_read_cpu(pid: u32) -> f64 {
     // The value 5 resets the peak resident set size; see proc(5).
     fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
@@ -57,8 +59,8 @@ pub(crate) fn pids_matching(pattern: &str) -> Vec<u32> {
         .collect()
 }
 
-/// The scheduler's counters for the threads of a process, except those that have exited. They are more precise than
-/// [`cpu_seconds`], whose clock ticks are too coarse for a mostly idle process.
+/// The scheduler's counters for the threads of a process, except those that have exited. They are
+/// more precise than [`cpu_seconds`], whose clock ticks are too coarse for a mostly idle process.
 pub(crate) struct CpuUsage {
     pub(crate) cpu_seconds: f64,
     /// How often one of the threads was scheduled on a core.
@@ -70,7 +72,8 @@ impl CpuUsage {
     pub(crate) fn of(pid: u32) -> Self {
         let mut sum = Self { cpu_seconds: 0.0, context_switches: 0.0 };
         for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
-            // The fields are the nanoseconds on a core, the nanoseconds spent waiting for one, and the number of time slices.
+            // The fields are the nanoseconds on a core, the nanoseconds spent waiting for one, and
+            // the number of time slices.
             let Ok(text) = fs::read_to_string(thread.unwrap().path().join("schedstat")) else {
                 continue;
             };
@@ -99,7 +102,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A meter searches `/proc` for new processes only once in this many samples.
 const SAMPLES_PER_PROCESS_SEARCH: u32 = 5;
 
-/// Measures the CPU time of a group of processes. A thread samples them, so that those that exit meanwhile count too.
+/// Measures the CPU time of a group of processes. A thread samples them, so that those that exit
+/// meanwhile count too.
 pub(crate) struct CpuMeter {
     stop: Arc<AtomicBool>,
     /// For each process ID, the CPU seconds when the meter started and at the latest sample.
@@ -108,7 +112,8 @@ pub(crate) struct CpuMeter {
 }
 
 impl CpuMeter {
-    /// Starts measuring the processes whose command lines contain `pattern`, including those that start later.
+    /// Starts measuring the processes whose command lines contain `pattern`, including those that
+    /// start later.
     pub(crate) fn for_processes_matching(pattern: String) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let samples: Arc<Mutex<HashMap<u32, (f64, f64)>>> = Arc::default();
@@ -128,7 +133,8 @@ impl CpuMeter {
                 }
                 for pid in &pids {
                     if let Some(latest) = cpu_seconds(*pid) {
-                        // A process that has started after the meter counts with all of its CPU time.
+                        // A process that has started after the meter counts with all of its CPU
+                        // time.
                         let initial = initial_seconds.get(pid).copied().unwrap_or(0.0);
                         thread_samples.lock().unwrap().insert(*pid, (initial, latest));
                     }
@@ -142,7 +148,8 @@ impl CpuMeter {
         Self { stop, samples, thread }
     }
 
-    /// Stops measuring, and returns the CPU seconds that all the processes have used since the start.
+    /// Stops measuring, and returns the CPU seconds that all the processes have used since the
+    /// start.
     pub(crate) fn finish(self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();

@@ -1,5 +1,6 @@
-//! Implements the child process `loop`, a typical handwritten outbox poller: it selects unprocessed rows, sends them to
-//! Kafka, and marks them. The benchmarks `polling/…` and `compare/…` compare the relay with it.
+//! Implements the child process `loop`, a typical handwritten outbox poller: it selects unprocessed
+//! rows, sends them to Kafka, and marks them. The benchmarks `polling/…` and `compare/…` compare
+//! the relay with it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -19,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 static IS_STDIN_CLOSED: AtomicBool = AtomicBool::new(false);
 
-/// A producer context that signals each acknowledged record on its channel. A failed delivery ends the program, because
-/// an unacknowledged row must not be marked.
+/// A producer context that signals each acknowledged record on its channel. A failed delivery ends
+/// the program, because an unacknowledged row must not be marked.
 struct AckNotifier(Sender<()>);
 
 impl ClientContext for AckNotifier {}
@@ -34,7 +35,8 @@ impl ProducerContext for AckNotifier {
     }
 }
 
-/// Runs `loop URL BROKERS TOPIC TABLE` until standard input is closed. Returns the number of sent rows as JSON.
+/// Runs `loop URL BROKERS TOPIC TABLE` until standard input is closed. Returns the number of sent
+/// rows as JSON.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, brokers, topic, table] = arguments else { panic!("loop URL BROKERS TOPIC TABLE") };
     thread::spawn(|| {
@@ -107,7 +109,8 @@ async fn process_batch(
     }
 
     if !rows.is_empty() {
-        // Count the acknowledgements, because rust-rdkafka's `flush` takes 100 ms however soon the broker responds.
+        // Count the acknowledgements, because rust-rdkafka's `flush` takes 100 ms however soon the
+        // broker responds.
         for _ in &rows {
             acknowledgements.recv_timeout(Duration::from_secs(60)).unwrap();
         }

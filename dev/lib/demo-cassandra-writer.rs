@@ -1,9 +1,12 @@
-//! Acts as the application in `make demo-cassandra`, and writes events to the outbox as docs/cassandra.md describes.
+//! Acts as the application in `make demo-cassandra`, and writes events to the outbox as
+//! docs/cassandra.md describes.
 //!
-//! The arguments are `NODE SECONDS`: a Cassandra node's address, and how long to write. The program creates the keyspace,
-//! and prints the offset, key and value of each inserted row. With 0 seconds, it only creates the keyspace.
+//! The arguments are `NODE SECONDS`: a Cassandra node's address, and how long to write. The program
+//! creates the keyspace, and prints the offset, key and value of each inserted row. With 0 seconds,
+//! it only creates the keyspace.
 //!
-//! A row's *offset* is a `timeuuid` that orders the events, and its *bucket* is the UTC minute of that offset.
+//! A row's *offset* is a `timeuuid` that orders the events, and its *bucket* is the UTC minute of
+//! that offset.
 
 use std::error::Error;
 use std::io::{Write as _, stdout};
@@ -60,7 +63,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns a version 1 UUID for `time`, with a random clock sequence and node (RFC 9562, section 5.1).
+/// Returns a version 1 UUID for `time`, with a random clock sequence and node (RFC 9562, section
+/// 5.1).
 fn timeuuid(time: OffsetDateTime) -> Result<CqlTimeuuid, Box<dyn Error>> {
     let ticks = u64::try_from(time.unix_timestamp_nanos() / 100)? + UNIX_EPOCH;
     // Each field is shifted to its position in its half of the UUID.

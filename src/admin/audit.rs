@@ -1,4 +1,5 @@
-//! Implements `pgoutbox audit` for PostgreSQL, which compares all processed rows with their receipts.
+//! Implements `pgoutbox audit` for PostgreSQL, which compares all processed rows with their
+//! receipts.
 //!
 //! An operator can *accept* unaccounted rows, which gives them a receipt without sending them.
 
@@ -30,15 +31,16 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
             .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
     }
 
-    // A running relay renews its SQL sessions sooner if its `wal_sender_timeout` is short. This command does not replicate, so it
-    // uses the default interval.
+    // A running relay renews its SQL sessions sooner if its `wal_sender_timeout` is short. This
+    // command does not replicate, so it uses the default interval.
     let wal_sender_timeout = None;
     let renewal_interval = renew_after(wal_sender_timeout);
     let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renewal_interval);
     Ok(Audit::new(session, &config.source))
 }
 
-/// Gives these rows a receipt, so that retention may delete them although they may never have been sent.
+/// Gives these rows a receipt, so that retention may delete them although they may never have been
+/// sent.
 pub async fn accept(
     audit: &mut Audit,
     rows: &[UnaccountedRow],

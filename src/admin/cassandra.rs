@@ -1,4 +1,5 @@
-//! Implements the commands for a Cassandra source. They return the same report types as PostgreSQL's, for `cli` to print.
+//! Implements the commands for a Cassandra source. They return the same report types as
+//! PostgreSQL's, for `cli` to print.
 //!
 //! ARCHITECTURE.md defines the backend's terms. Each shard of a group keeps its stored state in one
 //! `StatePartition`. A *minute* is a number that counts from 1970. A resend request's *extension*
@@ -42,7 +43,8 @@ use crate::routing::{Routed, Router};
 /// The most buckets from which `check` reads a row for its sample.
 const MAX_SAMPLED_BUCKETS: usize = 50;
 
-/// Fails if an option was given that only PostgreSQL supports. Each pair is an option's name and whether it was given.
+/// Fails if an option was given that only PostgreSQL supports. Each pair is an option's name and
+/// whether it was given.
 fn reject_postgres_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
     match options.into_iter().find(|(_, is_given)| *is_given) {
         Some((option, _)) => Err(Failure::configuration(format!("`{option}` needs PostgreSQL"))),
@@ -60,7 +62,8 @@ fn setup_options(options: &InitOptions) -> Result<SetupOptions, Failure> {
     ])?;
     Ok(SetupOptions {
         create_table: options.create_table,
-        // `backfill` is `Some(false)` for `--existing skip`, and `None` if that option is not given.
+        // `backfill` is `Some(false)` for `--existing skip`, and `None` if that option is not
+        // given.
         skip_existing: options.backfill == Some(false),
         prune: options.prune,
     })
@@ -71,7 +74,8 @@ pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<Stri
     Ok(setup::script(cassandra, setup_options(options)?.create_table))
 }
 
-/// Runs `pgoutbox init`. Each step is reported to `observer` as a verb and the object that it applies to.
+/// Runs `pgoutbox init`. Each step is reported to `observer` as a verb and the object that it
+/// applies to.
 pub async fn init(
     cassandra: &CassandraConfig,
     options: &InitOptions,
@@ -81,7 +85,8 @@ pub async fn init(
     setup::init(cassandra, setup_options(options)?, &mut report).await
 }
 
-/// Checks the Cassandra source. Returns the findings, and a sample of its rows for the checks of the sinks.
+/// Checks the Cassandra source. Returns the findings, and a sample of its rows for the checks of
+/// the sinks.
 pub(super) async fn check(
     config: &Config,
     cassandra: &CassandraConfig,
@@ -100,10 +105,12 @@ pub(super) async fn check(
         }
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
-    // The checks list some of the buckets, and return the *head* of each: the location of its first listed row.
+    // The checks list some of the buckets, and return the *head* of each: the location of its first
+    // listed row.
     let (checks, bucket_heads) = connection.all_checks(config).await;
     let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
-    // `keep` is the retention period. Without one, the finding is `ok` rather than a warning, because something else may delete the rows.
+    // `keep` is the retention period. Without one, the finding is `ok` rather than a warning,
+    // because something else may delete the rows.
     if cassandra.keep.is_none() {
         let subject = format!("table `{}.{}`", cassandra.keyspace, cassandra.table);
         let message = "has no `retention`, so it grows forever unless its rows have a TTL or something else deletes them";
@@ -115,7 +122,8 @@ pub(super) async fn check(
     (findings, sample_rows(config, &connection.outbox, &bucket_heads).await.unwrap_or_default())
 }
 
-/// Reads and routes the rows that `bucket_heads` point to. Each head gives the offset of one row of a bucket.
+/// Reads and routes the rows that `bucket_heads` point to. Each head gives the offset of one row of
+/// a bucket.
 async fn sample_rows(
     config: &Config,
     outbox: &Outbox,
@@ -132,11 +140,12 @@ async fn sample_rows(
         let bucket = Arc::new(Bucket {
             partition: head.partition,
             name: head.bucket.clone(),
-            // The sample treats every bucket as a regular one, without checking that it matches the row's offset.
+            // The sample treats every bucket as a regular one, without checking that it matches the
+            // row's offset.
             is_stray: false,
         });
-        // The range excludes its start and includes its end, so it begins just before the head's time. `Projection::Rows` selects
-        // all the columns that an event needs.
+        // The range excludes its start and includes its end, so it begins just before the head's
+        // time. `Projection::Rows` selects all the columns that an event needs.
         let offset_range = (Offset::before(offset.time()), offset);
         let row_limit = 1;
         let query = outbox.select(Projection::Rows, &head.topic, &bucket, offset_range, row_limit);
@@ -160,7 +169,8 @@ async fn sample_rows(
     })
 }
 
-/// Deletes the expired rows, and returns one report per topic. `keep` overrides the configured retention period.
+/// Deletes the expired rows, and returns one report per topic. `keep` overrides the configured
+/// retention period.
 pub async fn clean(
     cassandra: &CassandraConfig,
     keep: Option<Duration>,
@@ -212,10 +222,12 @@ impl GroupDrop {
                 "its consumers can resume from them; until they do, they hold back retention";
             steps.push(DropStep::Drop(
                 format!("the state and parked events of group {}", teardown.group.name),
-                // This field is the statement to execute. It is empty, because `Teardown::execute` does the deletion.
+                // This field is the statement to execute. It is empty, because `Teardown::execute`
+                // does the deletion.
                 String::new(),
             ));
-            // Groups commit their offsets to the table that `lock_table` names. These are kept for any other consumer of the same group.
+            // Groups commit their offsets to the table that `lock_table` names. These are kept for
+            // any other consumer of the same group.
             steps.push(DropStep::Keep(
                 format!("its offsets in {}", cassandra.lock_table),
                 reason_to_keep.to_owned(),
@@ -227,7 +239,8 @@ impl GroupDrop {
     /// Fails if a relay is running or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix is an unfinished sentence that leads up to a command, so append `pgoutbox drop --force`.
+        // The refusal's fix is an unfinished sentence that leads up to a command, so append
+        // `pgoutbox drop --force`.
         let fix = format!("{} `{DROP} --force`", failure.known_fix().unwrap_or_default());
         Err(failure.fix(fix))
     }

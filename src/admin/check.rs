@@ -1,4 +1,5 @@
-//! Implements `pgoutbox check`, which examines the source, the routes and the sinks, and returns all findings.
+//! Implements `pgoutbox check`, which examines the source, the routes and the sinks, and returns
+//! all findings.
 //!
 //! `pgoutbox run` performs only the checks in the first row, and stops at the first error:
 //!
@@ -43,7 +44,8 @@ use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, drop_consequences_of_holds};
 
-/// Runs all checks. Problems are returned as findings, so this fails only if the configuration cannot be used.
+/// Runs all checks. Problems are returned as findings, so this fails only if the configuration
+/// cannot be used.
 pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     let (source_findings, sample) = match &config.source {
         SourceConfig::Postgres(source) => check_postgres(&config.for_postgres(source)).await?,
@@ -69,7 +71,8 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-/// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
+/// Runs the checks of the routes that need no connection. `shapes` describes the tables whose
+/// columns are known.
 pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     // Warn of routes that split an ordering key, and of invalid CloudEvents `source` attributes.
     key_order::split_key_warnings(config, shapes)
@@ -78,18 +81,21 @@ pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
         .collect()
 }
 
-/// Checks PostgreSQL for each selected shard, and samples the outbox rows for the checks of the sinks.
+/// Checks PostgreSQL for each selected shard, and samples the outbox rows for the checks of the
+/// sinks.
 async fn check_postgres(
     config: &Config<PostgresConfig>,
 ) -> Result<(Vec<Finding>, RowSample), Failure> {
     let settings = Settings::from_config(config)?;
     let mut findings = Vec::new();
     let mut session = None;
-    // This ends up with the descriptions of the last shard, whose SQL session also samples the rows.
+    // This ends up with the descriptions of the last shard, whose SQL session also samples the
+    // rows.
     let mut catalog_cache = CatalogCache::default();
     for shard in config.selected_shards() {
-        // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
-        // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
+        // A starting relay tolerates a column that the table lacks, because the rows that wait in
+        // the WAL may still have it. The purpose `Validate` asks whether future rows can be
+        // delivered, so it reports such a column as an error.
         let (preflight, shard_session) =
             Box::pin(preflight(&shard, &settings, PreflightPurpose::Validate)).await?;
         let mut found =
@@ -110,8 +116,8 @@ async fn check_postgres(
     Ok((findings, rows::sample(&context).await))
 }
 
-/// Returns the findings of `preflight` for one relay or shard, and those of the further checks. `session` is `None` if the
-/// preflight could not connect.
+/// Returns the findings of `preflight` for one relay or shard, and those of the further checks.
+/// `session` is `None` if the preflight could not connect.
 async fn check_shard(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -130,8 +136,9 @@ async fn check_shard(
         findings.push(Finding::from_advice("shards", advice));
     }
 
-    // The remaining checks are skipped for a shard that is not an active member of its set. They are also skipped if the SQL
-    // session could not be opened: most need that session, and a replication connection would fail for the same reason.
+    // The remaining checks are skipped for a shard that is not an active member of its set. They
+    // are also skipped if the SQL session could not be opened: most need that session, and a
+    // replication connection would fail for the same reason.
     if !is_outside_set && let Some(session) = session {
         let context = Context { config, settings, session, catalog_cache };
         match config.source.mode {
@@ -139,7 +146,8 @@ async fn check_shard(
                 findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await);
             }
             SourceMode::Table => {
-                // `Table` is the polling mode. If a trigger notifies the poller of inserts, check that its notifications arrive.
+                // `Table` is the polling mode. If a trigger notifies the poller of inserts, check
+                // that its notifications arrive.
                 findings.extend(polling::check_wakeup_trigger(&context).await);
                 findings.extend(doctor::check_polling_mode(&context, pending_drain).await);
             }
@@ -161,8 +169,8 @@ async fn with_timeout<T>(
     }
 }
 
-/// Warns if TLS does not verify the identity of a remote server. Anyone on the network path could then pose as the
-/// server, and read or change what the relay reads.
+/// Warns if TLS does not verify the identity of a remote server. Anyone on the network path could
+/// then pose as the server, and read or change what the relay reads.
 fn unverified_server_warning(settings: &Settings) -> Option<Finding> {
     let (host, _) = settings.servers().find(|(host, _)| !host.is_local())?;
     let mode = settings.encryption.mode.name();

@@ -1,4 +1,5 @@
-//! Implements `pgoutbox clean` for PostgreSQL, which deletes the processed rows that are older than the retention period.
+//! Implements `pgoutbox clean` for PostgreSQL, which deletes the processed rows that are older than
+//! the retention period.
 //!
 //! It runs the same steps as a relay's own retention, so it never deletes an unprocessed row.
 
@@ -16,7 +17,8 @@ use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::CleaningReport;
 
-/// How long to wait before retrying while a relay is cleaning the same table. The relay yields to this command.
+/// How long to wait before retrying while a relay is cleaning the same table. The relay yields to
+/// this command.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The tables to clean. Rows are selected during the scan, batch by batch.
@@ -35,8 +37,8 @@ pub enum CleanEvent<'a> {
     ManagedByPartman(&'a TableName),
     /// The scan of a table has started.
     Started,
-    /// A batch has ended. `done` has the reports of the finished tables, and `scanned` is the fraction of the `current`
-    /// table that has been scanned, from 0 to 1.
+    /// A batch has ended. `done` has the reports of the finished tables, and `scanned` is the
+    /// fraction of the `current` table that has been scanned, from 0 to 1.
     Progress { done: &'a [CleaningReport], current: &'a CleaningReport, scanned: f64 },
 }
 
@@ -99,7 +101,8 @@ impl CleanPlan<'_> {
         for (table, retention) in tables {
             let described =
                 CleanedTable::describe(session, &config.source, table, retention).await?;
-            // There is no description if the table does not exist. The error could suggest a new name, but none is known here.
+            // There is no description if the table does not exist. The error could suggest a new
+            // name, but none is known here.
             let renamed_to = None;
             let table = described.ok_or_else(|| {
                 publication::missing_table_failure(&TableName::from(table), renamed_to)
@@ -125,7 +128,8 @@ impl CleanPlan<'_> {
                 match cleaning.step(session).await? {
                     CleaningStep::Done => break,
                     CleaningStep::Busy => sleep(BUSY_RETRY_INTERVAL).await,
-                    // Pause for as long as the batch took, so that the database is loaded only half of the time.
+                    // Pause for as long as the batch took, so that the database is loaded only half
+                    // of the time.
                     CleaningStep::InProgress => sleep(began.elapsed()).await,
                 }
                 let current = &cleaning.report;

@@ -14,11 +14,12 @@ use crate::postgres::store::StateFormat;
 use crate::postgres::store::shards;
 use crate::primitives::failure::{Failure, FailureClass};
 
-/// The timeout for [`other_server_warning`]. It limits the delay if the configured address is unreachable from the
-/// administrator's machine.
+/// The timeout for [`other_server_warning`]. It limits the delay if the configured address is
+/// unreachable from the administrator's machine.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the connection settings of the administrator's `url`, or the relay's own `settings` if there is none.
+/// Returns the connection settings of the administrator's `url`, or the relay's own `settings` if
+/// there is none.
 pub(super) fn admin_settings(
     settings: &Settings,
     url: Option<&Secret>,
@@ -41,8 +42,8 @@ pub(super) fn admin_settings(
     Ok(admin)
 }
 
-/// Opens an SQL session as the relay's role, if that role may manage replication slots and the administrator may not.
-/// Returns `None` if the caller should use the session `admin`.
+/// Opens an SQL session as the relay's role, if that role may manage replication slots and the
+/// administrator may not. Returns `None` if the caller should use the session `admin`.
 pub(super) async fn open_for_slots(
     admin: &SqlSession,
     relay: &Settings,
@@ -57,8 +58,9 @@ pub(super) async fn open_for_slots(
     Ok((is_same && slot::has_replication_privilege(&session).await?).then_some(session))
 }
 
-/// Returns a warning if the administrator's `url` leads to another server than the configuration does, such as production
-/// instead of staging. Different addresses can lead to one server, so there is no warning unless both answer.
+/// Returns a warning if the administrator's `url` leads to another server than the configuration
+/// does, such as production instead of staging. Different addresses can lead to one server, so
+/// there is no warning unless both answer.
 pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret) -> Option<String> {
     let relay = Settings::from_config(config).ok()?;
     let admin = admin_settings(&relay, Some(url)).ok()?;
@@ -78,8 +80,8 @@ pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret)
     })
 }
 
-/// Returns whether both sessions are connected to the same server. It compares the start times, because a physical copy has
-/// the same system identifier.
+/// Returns whether both sessions are connected to the same server. It compares the start times,
+/// because a physical copy has the same system identifier.
 async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool, Failure> {
     let doing = "identifying the server";
     let sql = "SELECT pg_postmaster_start_time()::text";
@@ -88,8 +90,8 @@ async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool,
     Ok(first_start == second_start)
 }
 
-/// Connects to the primary, and fails on a standby. Other problems that would keep a relay from starting, such as the wrong
-/// `wal_level`, are ignored.
+/// Connects to the primary, and fails on a standby. Other problems that would keep a relay from
+/// starting, such as the wrong `wal_level`, are ignored.
 pub(super) async fn open_primary(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -104,8 +106,8 @@ pub(super) async fn open_primary(
     Ok(session)
 }
 
-/// Connects for a command that uses the relay's stored state. Fails if that state exists, but is not in the current format
-/// or has a different number of shards than the configuration.
+/// Connects for a command that uses the relay's stored state. Fails if that state exists, but is
+/// not in the current format or has a different number of shards than the configuration.
 pub(super) async fn open_for_state(
     config: &Config<PostgresConfig>,
     settings: &Settings,

@@ -1,9 +1,11 @@
 //! Inspects a database for `run --url` and `init --example`, which have no configuration file.
 //!
-//! It finds the tables that look like outboxes, a usable publication and a name for the relay. It changes nothing.
+//! It finds the tables that look like outboxes, a usable publication and a name for the relay. It
+//! changes nothing.
 //!
 //! - `frameworks` lists the outbox tables of well-known application frameworks.
-//! - `guess` derives from a table's column names which column has which role. The result is a [`Guess`].
+//! - `guess` derives from a table's column names which column has which role. The result is a
+//!   [`Guess`].
 
 mod frameworks;
 mod guess;
@@ -24,7 +26,8 @@ use crate::report::finding::{Finding, Level};
 pub const STANDARD_ROLES: [Role; 4] =
     [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
 
-/// Read-only access to the catalog of a server whose tables can be polled, even if its WAL cannot be streamed.
+/// Read-only access to the catalog of a server whose tables can be polled, even if its WAL cannot
+/// be streamed.
 pub struct Catalog {
     session: SqlSession,
     /// Why logical replication is unavailable, with the fix.
@@ -32,7 +35,8 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Connects, and fails unless the server supports polling. With `accepts_standby`, a standby server passes too.
+    /// Connects, and fails unless the server supports polling. With `accepts_standby`, a standby
+    /// server passes too.
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
         let polling_check = check_server(&session, settings, SourceMode::Table).await?;
@@ -69,7 +73,8 @@ impl Catalog {
         })
     }
 
-    /// Finds the tables that are most likely outboxes. The configuration's default table comes first.
+    /// Finds the tables that are most likely outboxes. The configuration's default table comes
+    /// first.
     pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
         let candidates = discovery::candidates(&self.session, &guess::candidate_columns()).await?;
         Ok(guess::likeliest_outboxes(candidates))
@@ -80,13 +85,15 @@ impl Catalog {
         discovery::tables_named(&self.session, table).await
     }
 
-    /// Finds an existing publication that the relay could use for `table` without altering that publication.
+    /// Finds an existing publication that the relay could use for `table` without altering that
+    /// publication.
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
         discovery::reusable_publication(&self.session, table).await
     }
 }
 
-/// Returns a warning if the table's payload column has the type `oid`, and so only refers to a large object.
+/// Returns a warning if the table's payload column has the type `oid`, and so only refers to a
+/// large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
     // Take the column that is guessed to hold the payload, or else the one named `payload`.
     let guess = Guess::of(table);

@@ -1,7 +1,8 @@
-//! Implements `pgoutbox drop` for PostgreSQL, which removes what `init` created, unless that would lose events.
+//! Implements `pgoutbox drop` for PostgreSQL, which removes what `init` created, unless that would
+//! lose events.
 //!
-//! [`plan`] changes nothing. It finds the relays to remove (one, or all shards of a set), the steps, and any reason to
-//! refuse. [`apply`] then runs the steps.
+//! [`plan`] changes nothing. It finds the relays to remove (one, or all shards of a set), the
+//! steps, and any reason to refuse. [`apply`] then runs the steps.
 //!
 //! A set's name is its slot name without a shard's suffix, and an unsharded relay counts as a set
 //! of one. A drop removes the current, the pending and the replaced shards, whose slots and
@@ -38,7 +39,8 @@ pub struct DropOptions {
 pub struct TrialDrop {
     /// The database's URL without its password, for the commands that a fix names.
     url: String,
-    /// Whether the trial only printed its events, so that no consumer is waiting for those that it has not read.
+    /// Whether the trial only printed its events, so that no consumer is waiting for those that it
+    /// has not read.
     only_prints: bool,
 }
 
@@ -87,7 +89,8 @@ async fn plan_with_session(
     let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {
         Some(set) => Members::read(&session, set).await?,
-        // This reads the members too, and fails if the configured number of shards is neither the stored nor the pending one.
+        // This reads the members too, and fails if the configured number of shards is neither the
+        // stored nor the pending one.
         None => shards::verify_count(&session, source).await?,
     };
     let mut relays = find_relays_to_drop(&session, source, requested_slot, &members).await?;
@@ -98,8 +101,9 @@ async fn plan_with_session(
         }
     }
 
-    // The plan tells the user which privileges the relay's database role keeps after the drop. That role is known only when
-    // the configured relay is dropped. A trial has no configuration file, and was granted no privileges.
+    // The plan tells the user which privileges the relay's database role keeps after the drop. That
+    // role is known only when the configured relay is dropped. A trial has no configuration
+    // file, and was granted no privileges.
     let is_configured_relay = set == source.sharding.set_name.as_deref() && config.file.is_some();
     let role = is_configured_relay.then_some(settings.user.as_str());
     let steps = teardown::plan_steps(&session, set, &relays, role).await?;
@@ -110,8 +114,9 @@ async fn plan_with_session(
 
     let mut refusal = None;
     for relay in &relays {
-        // A single relay is always checked. Among several shards, only the active ones can have undelivered events: a pending shard has
-        // not started yet, and a replaced one, recognizable by its lack of stored state, has handed its events over.
+        // A single relay is always checked. Among several shards, only the active ones can have
+        // undelivered events: a pending shard has not started yet, and a replaced one,
+        // recognizable by its lack of stored state, has handed its events over.
         let is_active =
             relay.has_stored_state && relay.membership().is_none_or(|shard| !shard.is_pending);
         let may_have_events = relays.len() == 1 || is_active;
@@ -119,7 +124,8 @@ async fn plan_with_session(
             continue;
         }
 
-        // A running relay is always a reason to refuse. Undelivered events are one too, unless they would only be printed.
+        // A running relay is always a reason to refuse. Undelivered events are one too, unless they
+        // would only be printed.
         let found = if options.trial.as_ref().is_some_and(|trial| trial.only_prints) {
             relay.refusal_while_running(&session).await
         } else {
@@ -136,7 +142,8 @@ async fn plan_with_session(
     Ok(DropPlan { session, slot_session, options, refusal, steps, warnings })
 }
 
-/// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have no connection to terminate.
+/// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have
+/// no connection to terminate.
 async fn running_poller_warnings(session: &SqlSession, relays: &[RelayToDrop]) -> Vec<String> {
     let mut warnings = Vec::new();
     for relay in relays {
@@ -181,10 +188,11 @@ async fn incomplete_key_warnings(
     warnings
 }
 
-/// Finds the relay to drop, or every shard that its set has, had before a reshard, or will have after one.
+/// Finds the relay to drop, or every shard that its set has, had before a reshard, or will have
+/// after one.
 ///
-/// `requested_slot` is the value of `--slot`, and `members` has the stored shards of the set. Fails if `--slot` names a
-/// single shard.
+/// `requested_slot` is the value of `--slot`, and `members` has the stored shards of the set. Fails
+/// if `--slot` names a single shard.
 async fn find_relays_to_drop(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -194,7 +202,8 @@ async fn find_relays_to_drop(
     let is_configured =
         requested_slot.is_none() || requested_slot == source.sharding.set_name.as_deref();
 
-    // During a reshard, the set exists with several shard counts. The configured count matters only if nothing is stored.
+    // During a reshard, the set exists with several shard counts. The configured count matters only
+    // if nothing is stored.
     let Members(stored_shards) = members;
     let has_stored_shards = !stored_shards.is_empty();
     let configured_count =
@@ -207,7 +216,8 @@ async fn find_relays_to_drop(
     let sharded_set =
         if is_sharded { requested_slot.or(source.sharding.set_name.as_deref()) } else { None };
     let Some(set) = sharded_set else {
-        // No set of several shards has this name, so there is a single relay. It may still be one shard of a set with another name.
+        // No set of several shards has this name, so there is a single relay. It may still be one
+        // shard of a set with another name.
         let source =
             if is_configured { source.for_shard(Shard::UNSHARDED) } else { source.clone() };
         let relay = RelayToDrop::find(session, &source, requested_slot).await?;
@@ -225,9 +235,11 @@ async fn find_relays_to_drop(
         let name = shard.name_in(set);
         let mut shard_source = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
-        // `RelayToDrop::find` takes a relay's settings from `shard_source` if that names the relay's slot, and otherwise from the stored
-        // state. The configuration does not describe the shards of another set, so there are two cases for such a shard:
-        // - It has stored state. Pass the unchanged configuration, which names a different slot, so that the stored state is used.
+        // `RelayToDrop::find` takes a relay's settings from `shard_source` if that names the
+        // relay's slot, and otherwise from the stored state. The configuration does not
+        // describe the shards of another set, so there are two cases for such a shard:
+        // - It has stored state. Pass the unchanged configuration, which names a different slot, so
+        //   that the stored state is used.
         // - It has none. Assume that its slot and its publication are both named after the shard.
         if !is_configured && has_state {
             shard_source = source.clone();
@@ -236,8 +248,9 @@ async fn find_relays_to_drop(
             shard_source.publication = name.clone();
         }
 
-        // Passing a slot name to `RelayToDrop::find` authorizes dropping that slot, even if the relay did not create it. The name
-        // is therefore withheld for a configured, unsharded relay, unless a reshard has recorded that it had a slot. If that relay
+        // Passing a slot name to `RelayToDrop::find` authorizes dropping that slot, even if the
+        // relay did not create it. The name is therefore withheld for a configured,
+        // unsharded relay, unless a reshard has recorded that it had a slot. If that relay
         // polled, a slot with its name belongs to another client.
         let replaced_unsharded_relay_had_slot =
             members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
@@ -257,7 +270,8 @@ pub async fn apply(plan: &DropPlan) -> Result<(), Failure> {
 }
 
 impl DropOptions {
-    /// If `failure` is a lack of privileges, sets its fix to connecting as a more privileged role, which always works.
+    /// If `failure` is a lack of privileges, sets its fix to connecting as a more privileged role,
+    /// which always works.
     fn with_privilege_fix(&self, failure: Failure) -> Failure {
         if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
             return failure;
@@ -271,8 +285,8 @@ impl DropOptions {
         })
     }
 
-    /// Returns the command line that repeats this `drop` with `extra_args`, for a fix. `ADMIN` is a placeholder for the
-    /// administrator's URL, which may contain a password.
+    /// Returns the command line that repeats this `drop` with `extra_args`, for a fix. `ADMIN` is a
+    /// placeholder for the administrator's URL, which may contain a password.
     fn command_line(&self, extra_args: &[&str]) -> String {
         let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {

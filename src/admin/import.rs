@@ -1,11 +1,11 @@
-//! Implements `pgoutbox import`, which converts the configuration of a Debezium connector and its outbox EventRouter into a
-//! pgoutbox configuration.
+//! Implements `pgoutbox import`, which converts the configuration of a Debezium connector and its
+//! outbox EventRouter into a pgoutbox configuration.
 //!
-//! The result produces the same records where possible, and has a comment wherever it does not. No secret is copied: a
-//! password becomes `${env:…}`.
+//! The result produces the same records where possible, and has a comment wherever it does not. No
+//! secret is copied: a password becomes `${env:…}`.
 //!
-//! Each submodule reads the Debezium options that it converts. [`needless`] lists the options that need no equivalent, each
-//! with the reason. Any remaining option is reported as unknown.
+//! Each submodule reads the Debezium options that it converts. [`needless`] lists the options that
+//! need no equivalent, each with the reason. Any remaining option is reported as unknown.
 //!
 //! | Step | Modules |
 //! |---|---|
@@ -75,7 +75,8 @@ use yaml::Mapping;
 /// The indentation of a top-level YAML comment.
 const NO_INDENT: usize = 0;
 
-/// The longest relay name that fits into the 63 bytes of PostgreSQL's `application_name`, after the prefix `pgoutbox:`.
+/// The longest relay name that fits into the 63 bytes of PostgreSQL's `application_name`, after the
+/// prefix `pgoutbox:`.
 const MAX_NAME_CHARS: usize = 54;
 
 /// The result of an import.
@@ -102,10 +103,12 @@ fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigE
     let router = EventRouter::of(connector)?;
     let tables = tables::classify_tables(connector, &router)?;
     masks::reject_masked_columns(connector, &router, &tables)?;
-    // The relay can take over Debezium's slot only if Debezium need not keep running for `tables.others`, which are not outboxes.
+    // The relay can take over Debezium's slot only if Debezium need not keep running for
+    // `tables.others`, which are not outboxes.
     let slot = Slot::of(connector, &tables.others);
 
-    // Only Debezium Server has a `sink.type`. Without one, the connector runs in Kafka Connect, and so writes to Kafka.
+    // Only Debezium Server has a `sink.type`. Without one, the connector runs in Kafka Connect, and
+    // so writes to Kafka.
     let (is_kafka, sink) = match connector.get("sink.type") {
         None => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),
@@ -128,7 +131,8 @@ fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigE
     let postgres = source::postgres(connector, &router, &tables, &slot)?;
     file.set("source", Mapping::of("postgres", postgres));
     file.set("sinks", Mapping::of("events", sink));
-    // A route without settings is omitted, because the default route matches EventRouter's. Its notes become comments.
+    // A route without settings is omitted, because the default route matches EventRouter's. Its
+    // notes become comments.
     let mut notes = String::new();
     if route.fields.is_empty() {
         notes.extend(route.notes.iter().map(|note| yaml::comment(NO_INDENT, note)));
@@ -163,7 +167,8 @@ fn footer_comment(connector: &DebeziumConnector, router: &EventRouter<'_>) -> St
 fn relay_name(connector: &DebeziumConnector) -> Option<String> {
     let prefix = || connector.first_of(&["topic.prefix", "database.server.name"]);
     let mut names = [connector.get("name"), prefix()].into_iter().flatten();
-    // The name must be literal. Variables are replaced by their defaults, and a name with any other variable is skipped.
+    // The name must be literal. Variables are replaced by their defaults, and a name with any other
+    // variable is skipped.
     let name = names.find_map(|name| reference::substitute_defaults(&name.value))?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let plain = name.chars().map(|c| if is_plain(c) { c } else { '-' });

@@ -1,11 +1,13 @@
-//! Implements `pgoutbox init`, which creates what a relay needs in its database, or returns the SQL that does so.
+//! Implements `pgoutbox init`, which creates what a relay needs in its database, or returns the SQL
+//! that does so.
 //!
-//! The publication is created before the slot, because PostgreSQL cannot decode the changes that predate a publication.
-//! The command records the slot in the stored state only after creating it. Existing objects are kept, so a second `init` changes
-//! nothing.
+//! The publication is created before the slot, because PostgreSQL cannot decode the changes that
+//! predate a publication. The command records the slot in the stored state only after creating it.
+//! Existing objects are kept, so a second `init` changes nothing.
 //!
 //! - `database` runs the steps of the command against the server.
-//! - `inbox` implements `init --inbox`, which creates the table in which a consumer records its handled events, to detect duplicates.
+//! - `inbox` implements `init --inbox`, which creates the table in which a consumer records its
+//!   handled events, to detect duplicates.
 
 mod database;
 pub mod inbox;
@@ -39,13 +41,16 @@ pub struct InitOptions {
     pub prune: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
-    /// Whether to send the rows that the tables already have. `None` leaves the decision to [`InitObserver::confirm_backfill`].
+    /// Whether to send the rows that the tables already have. `None` leaves the decision to
+    /// [`InitObserver::confirm_backfill`].
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
-    /// Whether to skip the countdown that lets the operator cancel a destructive change. `--yes` sets this.
+    /// Whether to skip the countdown that lets the operator cancel a destructive change. `--yes`
+    /// sets this.
     pub skips_countdown: bool,
-    /// Whether an operator ran the command and reads its output, unlike with an unattended `run --init`.
+    /// Whether an operator ran the command and reads its output, unlike with an unattended `run
+    /// --init`.
     pub is_manual: bool,
     /// Reports only changes and warnings.
     pub is_brief: bool,
@@ -69,8 +74,9 @@ pub trait InitObserver {
     /// Decides whether to backfill the existing rows that `rows` describes.
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
 
-    /// Decides whether to reset the rows whose status column has neither the configured `unsent` nor the `sent` value, such
-    /// as `RETRY`. They are set to `unsent`, so that the relay sends them. The argument describes those rows.
+    /// Decides whether to reset the rows whose status column has neither the configured `unsent`
+    /// nor the `sent` value, such as `RETRY`. They are set to `unsent`, so that the relay sends
+    /// them. The argument describes those rows.
     fn confirm_reset(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }

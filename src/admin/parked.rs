@@ -24,8 +24,8 @@ pub enum ParkedTable {
 }
 
 impl ParkedTable {
-    /// Validates the configuration, awaits `refresh`, and connects. With `refresh`, the caller can first ask the running
-    /// relay to bring the table up to date.
+    /// Validates the configuration, awaits `refresh`, and connects. With `refresh`, the caller can
+    /// first ask the running relay to bring the table up to date.
     pub async fn open(config: &Config, refresh: impl Future<Output = ()>) -> Result<Self, Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
@@ -55,8 +55,9 @@ impl ParkedTable {
         Ok(Self::Postgres { session: session.into(), slots })
     }
 
-    /// Returns a page of the events that match `filter` and are in one of `states`, ordered by place. The page begins after
-    /// the place `after`, if any. It can exceed `limit`, as [`truncate_page`] explains.
+    /// Returns a page of the events that match `filter` and are in one of `states`, ordered by
+    /// place. The page begins after the place `after`, if any. It can exceed `limit`, as
+    /// [`truncate_page`] explains.
     pub async fn find(
         &self,
         filter: &ParkedFilter,
@@ -79,7 +80,8 @@ impl ParkedTable {
         }
     }
 
-    /// Fails if one of the filter's event IDs matches events of several outbox tables within a shard.
+    /// Fails if one of the filter's event IDs matches events of several outbox tables within a
+    /// shard.
     pub async fn check_unambiguous(
         &self,
         filter: &ParkedFilter,
@@ -98,7 +100,8 @@ impl ParkedTable {
         }
     }
 
-    /// Returns the complete parked rows with the event ID `id`. `table` restricts them to one outbox table.
+    /// Returns the complete parked rows with the event ID `id`. `table` restricts them to one
+    /// outbox table.
     pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
         let filter = ParkedFilter { ids: vec![id.to_owned()], table, ..ParkedFilter::default() };
         match self {
@@ -107,7 +110,8 @@ impl ParkedTable {
                 for slot in slots {
                     rows.extend(parked::show(session, slot, id).await?);
                 }
-                // The query selects by ID alone. A row's `line` is its summary, which names its outbox table.
+                // The query selects by ID alone. A row's `line` is its summary, which names its
+                // outbox table.
                 rows.retain(|ParkedRow { line: summary, .. }| {
                     filter.includes_table(&summary.schema, &summary.table)
                 });
@@ -119,8 +123,9 @@ impl ParkedTable {
     }
 }
 
-/// Truncates `events`, which are sorted by place, to `limit`, but keeps any further events at the place of the last one kept.
-/// Events of different shards can have the same place. The next page starts after that place, so it would miss them.
+/// Truncates `events`, which are sorted by place, to `limit`, but keeps any further events at the
+/// place of the last one kept. Events of different shards can have the same place. The next page
+/// starts after that place, so it would miss them.
 pub fn truncate_page(events: &mut Vec<ParkedEventSummary>, limit: usize) {
     let last_place =
         limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedEventSummary::place);

@@ -135,8 +135,9 @@ fn validate(request: &PauseRequest) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Connects to the primary, and fails unless the set exists with a state format that can store pauses. The configured number
-/// of shards is not checked, so that an operator can pause during a reshard.
+/// Connects to the primary, and fails unless the set exists with a state format that can store
+/// pauses. The configured number of shards is not checked, so that an operator can pause during a
+/// reshard.
 async fn connect(config: &Config<PostgresConfig>, set: &str) -> Result<SqlSession, Failure> {
     let settings = Settings::from_config(config)?;
     let session = connection::open_primary(config, &settings, APPLICATION_NAME).await?;

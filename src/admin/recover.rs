@@ -1,6 +1,8 @@
-//! Implements `pgoutbox recover`, which requests the backfills that the relay does not start automatically.
+//! Implements `pgoutbox recover`, which requests the backfills that the relay does not start
+//! automatically.
 //!
-//! It changes only the stored state and, on request, the schedule tables, in one transaction. A running or halted relay continues from there.
+//! It changes only the stored state and, on request, the schedule tables, in one transaction. A
+//! running or halted relay continues from there.
 //!
 //! In a state that was restored from a dump, the snapshots and positions may belong to another
 //! server.
@@ -60,7 +62,8 @@ pub struct RecoverPlan<'a> {
     pub unordered: Vec<TableName>,
     /// Describes the unprocessed rows that will count as processed without being sent.
     pub skipped: Option<SkipNotice>,
-    /// The parked events, scheduled events and open resend. It is `None` if there are none, or without `skip`.
+    /// The parked events, scheduled events and open resend. It is `None` if there are none, or
+    /// without `skip`.
     pub pending: Option<PendingEvents>,
     pub slot_outcome: SlotOutcome,
     /// Whether the recovery sends rows that may have been delivered long ago.
@@ -89,15 +92,18 @@ pub enum RecoveryStart {
 /// The options, with the values that were looked up for them in the database.
 struct RecoveryRequest {
     options: RecoverOptions,
-    /// The progress that replaces that of every selected table, or `None` to keep the stored progress.
+    /// The progress that replaces that of every selected table, or `None` to keep the stored
+    /// progress.
     new_progress: Option<Progress>,
-    /// Covers the rows that existed when the plan was made. `options.condition` applies only to those.
+    /// Covers the rows that existed when the plan was made. `options.condition` applies only to
+    /// those.
     existing_rows: Progress,
     /// The table OID and the ID of each event to exclude.
     excluded: Vec<(u32, String)>,
 }
 
-/// Validates the options, and predicts their effect by applying them to a copy of the state. Stores nothing.
+/// Validates the options, and predicts their effect by applying them to a copy of the state. Stores
+/// nothing.
 pub async fn plan(
     config: &Config<PostgresConfig>,
     options: RecoverOptions,
@@ -138,7 +144,8 @@ pub async fn plan(
         RecoveryRequest { new_progress, existing_rows: now, options, excluded: Vec::new() };
     let may_redeliver = view.catalog.tables.values().any(|it| request.may_redeliver(&view, it));
 
-    // Find the tables of the excluded events, in the state that the recovery would have without the exclusions.
+    // Find the tables of the excluded events, in the state that the recovery would have without the
+    // exclusions.
     let mut view_without_exclusions = view.clone();
     request.apply_to(config, &mut view_without_exclusions);
     for id in &request.options.excluded_ids {
@@ -208,7 +215,8 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         .set_missing_receipt_horizons(current_receipt_horizon(&session).await?, &view.catalog);
     let checkpoint = &mut view.state.checkpoint;
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
-        // If the server fails to decode WAL before `replace_before`, the relay may replace its slot without another `recover`.
+        // If the server fails to decode WAL before `replace_before`, the relay may replace its slot
+        // without another `recover`.
         checkpoint.replace_before = functions::wal_end(&session).await?;
         if checkpoint.discards_slot {
             checkpoint.position = checkpoint.replace_before;
@@ -218,13 +226,15 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     // Taking ownership of the state fences the running session.
     let holder = transaction.take_ownership(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
-        // Parked events from a dump have another server's positions and table OIDs, so both are reassigned.
+        // Parked events from a dump have another server's positions and table OIDs, so both are
+        // reassigned.
         holder.renumber(&session).await?;
         holder.detect_renamed_tables(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
-        // The stored *start snapshot* identifies the rows that predate the relay, and were never meant to be sent. It is outdated after a
-        // restore or `--skip`, so replace it with the requested snapshot, or clear it if none was requested.
+        // The stored *start snapshot* identifies the rows that predate the relay, and were never
+        // meant to be sent. It is outdated after a restore or `--skip`, so replace it with
+        // the requested snapshot, or clear it if none was requested.
         transaction
             .set_start_snapshot(request.new_progress.as_ref().map(|from| &from.snapshot))
             .await?;
@@ -256,7 +266,8 @@ impl RecoverOptions {
         Ok(())
     }
 
-    /// Fails if a named table is unknown, if `all` cannot backfill a table, or if `condition` is invalid SQL.
+    /// Fails if a named table is unknown, if `all` cannot backfill a table, or if `condition` is
+    /// invalid SQL.
     async fn validate(&self, session: &SqlSession, view: &RelayView) -> Result<(), Failure> {
         let tables = || view.catalog.tables.values();
         if let Some(name) =
@@ -301,15 +312,18 @@ impl RecoveryRequest {
         let skips_slot_backlog =
             self.options.skip && (has_slot || config.source.mode == SourceMode::Wal);
         if is_slot_lost || skips_slot_backlog {
-            // This switches the relay to reading its tables, and pins them all, because they may have rows that the slot never sent.
+            // This switches the relay to reading its tables, and pins them all, because they may
+            // have rows that the slot never sent.
             view.state.abandon_slot(PIN_REASON);
         }
-        // `replaced_at` records when the relay found its slot invalidated, recreated or advanced. This recovery resolves that incident.
+        // `replaced_at` records when the relay found its slot invalidated, recreated or advanced.
+        // This recovery resolves that incident.
         view.state.checkpoint.replaced_at = None;
 
         for table in view.catalog.tables.values() {
             if self.may_redeliver(view, table) {
-                // `recoveries` counts how often the table's processed rows have been requested again.
+                // `recoveries` counts how often the table's processed rows have been requested
+                // again.
                 view.state.edit_entry(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
             }
             self.apply_to_table(&mut view.state, table);
@@ -327,14 +341,16 @@ impl RecoveryRequest {
 
     /// Applies the new progress, the condition and the excluded events to one table.
     ///
-    /// A `Selection` is an SQL condition that restricts the backfill of a pinned table. An entry's `closed_gap` remembers a
-    /// finished backfill. The relay repeats that backfill if the slot sends one of its rows again, but not the later rows of that key.
+    /// A `Selection` is an SQL condition that restricts the backfill of a pinned table. An entry's
+    /// `closed_gap` remembers a finished backfill. The relay repeats that backfill if the slot
+    /// sends one of its rows again, but not the later rows of that key.
     fn apply_to_table(&self, state: &mut State, table: &Table) {
         let oid = table.oid;
         let new_progress =
             if self.options.selects(table) { self.new_progress.as_ref() } else { None };
-        // The backfill sends the rows that match the operator's condition, and every unprocessed row. The newline ends any `--` comment
-        // in the condition. `scope` applies the restriction only to the existing rows, so that no later row is left out.
+        // The backfill sends the rows that match the operator's condition, and every unprocessed
+        // row. The newline ends any `--` comment in the condition. `scope` applies the
+        // restriction only to the existing rows, so that no later row is left out.
         let selection = self.options.condition.as_ref().map(|condition| {
             let unprocessed = state.storable_unprocessed_sql(table);
             let condition = format!("({condition}\n) OR {}", unprocessed.without_parentheses());
@@ -347,7 +363,8 @@ impl RecoveryRequest {
             .map(|(_, id)| id)
             .collect();
 
-        // Exclusions are stored in the table's pin. A `Requested` backfill starts even if it cannot preserve the order of events.
+        // Exclusions are stored in the table's pin. A `Requested` backfill starts even if it cannot
+        // preserve the order of events.
         let needs_pin_for_exclusions = !excluded_ids.is_empty() && state.pin_of(oid).is_none();
         if new_progress.is_some() || needs_pin_for_exclusions {
             state.pin(oid, Repair::Requested, PIN_REASON);
@@ -358,8 +375,8 @@ impl RecoveryRequest {
         }
 
         if let Some(new_progress) = new_progress {
-            // If the slot is kept, the progress must not move forward. The slot still delivers the rows in between, and the
-            // backfill would overtake them.
+            // If the slot is kept, the progress must not move forward. The slot still delivers the
+            // rows in between, and the backfill would overtake them.
             let stored = state.progress(oid);
             let is_later =
                 !stored.snapshot.covers(&new_progress.snapshot) && !stored.snapshot.is_empty();
@@ -380,13 +397,15 @@ impl RecoveryRequest {
             });
             state.edit_pin(oid, |pin| {
                 pin.selections = Vec::from_iter(selection);
-                // `inherited` holds separate progress for partitions and child tables, which the new progress replaces too.
+                // `inherited` holds separate progress for partitions and child tables, which the
+                // new progress replaces too.
                 pin.inherited = Vec::new();
                 pin.error = None;
             });
         }
 
-        // Leave the excluded events out of any repeat of the finished backfill, and out of the pending backfill.
+        // Leave the excluded events out of any repeat of the finished backfill, and out of the
+        // pending backfill.
         let exclusions = || {
             excluded_ids
                 .iter()
@@ -397,7 +416,8 @@ impl RecoveryRequest {
                 closed_gap.pin.selections.extend(exclusions());
             }
         });
-        // The pin is edited rather than replaced, so that a backfill in progress continues where it has stopped.
+        // The pin is edited rather than replaced, so that a backfill in progress continues where it
+        // has stopped.
         state.edit_pin(oid, |pin| {
             pin.repair = Repair::Requested;
             pin.selections.extend(exclusions());
@@ -405,8 +425,8 @@ impl RecoveryRequest {
     }
 }
 
-/// Returns the progress that the options request: no rows for `all`, the snapshot of `from`, or `now` for `skip`.
-/// Returns `None` if the stored progress is kept.
+/// Returns the progress that the options request: no rows for `all`, the snapshot of `from`, or
+/// `now` for `skip`. Returns `None` if the stored progress is kept.
 async fn requested_progress(
     session: &SqlSession,
     options: &RecoverOptions,
@@ -428,7 +448,8 @@ async fn requested_progress(
     Err(Failure::definite(message).fix("use a snapshot of this server, or omit `--from`"))
 }
 
-/// Returns the PID of the walsender through which the relay streams, if any. Fails if another client holds the slot.
+/// Returns the PID of the walsender through which the relay streams, if any. Fails if another
+/// client holds the slot.
 fn relay_walsender_pid(view: &RelayView) -> Result<Option<i32>, Failure> {
     let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
     let Some(holder) = holder else { return Ok(None) };

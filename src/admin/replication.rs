@@ -13,7 +13,8 @@ use crate::report::finding::{Finding, Level, Remedy};
 /// if it can. `config` must be in WAL mode.
 pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
     let settings = Settings::from_config(config)?;
-    // A failure to connect counts as an obstacle, because WAL mode rejects a connection pooler that the preview can still use.
+    // A failure to connect counts as an obstacle, because WAL mode rejects a connection pooler that
+    // the preview can still use.
     let session = match client::connect(&settings, "pgoutbox check").await {
         Ok(session) => session,
         Err(failure) => return Ok(Some(failure)),
@@ -32,7 +33,8 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
         findings
             .extend(preflight::server::check_replication_settings(&context, existing_slot).await?);
         let mut login = check::check_replication_connection(&context).await;
-        // If the login failed only for lack of the privilege, replace the server's error with a shorter explanation.
+        // If the login failed only for lack of the privilege, replace the server's error with a
+        // shorter explanation.
         if matches!(login.remedy, Some(Remedy::GrantReplication(_))) {
             login.subject = format!("role `{}`", settings.user);
             login.message = "lacks the REPLICATION privilege".to_owned();

@@ -1,8 +1,10 @@
-//! Implements `pgoutbox resend`, which validates a request and stores it as a job. The running relay sends the events.
+//! Implements `pgoutbox resend`, which validates a request and stores it as a job. The running
+//! relay sends the events.
 //!
-//! [`ResendStore`] is the command's interface to a backend, and [`ResendJobs`] implements it for PostgreSQL. By default, a
-//! resend includes the later events of each selected key, so that the key ends on its newest event. A *redirect* sends the
-//! events to another destination than their routes specify.
+//! [`ResendStore`] is the command's interface to a backend, and [`ResendJobs`] implements it for
+//! PostgreSQL. By default, a resend includes the later events of each selected key, so that the key
+//! ends on its newest event. A *redirect* sends the events to another destination than their routes
+//! specify.
 
 mod forecast;
 mod history;
@@ -68,7 +70,8 @@ pub trait ResendStore {
     /// The backend's form of a validated request, which `plan` builds and `apply` stores.
     type Request;
 
-    /// Validates the request and counts its events. Returns `None` if the options have neither a filter nor `all`.
+    /// Validates the request and counts its events. Returns `None` if the options have neither a
+    /// filter nor `all`.
     async fn plan(
         &self,
         options: &ResendOptions,
@@ -85,14 +88,15 @@ pub trait ResendStore {
         Ok(Vec::new())
     }
 
-    /// Cancels the resend, and may return a note on what will still be sent. The relay finishes the keys that it has started,
-    /// unless `force` is set.
+    /// Cancels the resend, and may return a note on what will still be sent. The relay finishes the
+    /// keys that it has started, unless `force` is set.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure>;
 }
 
 pub struct ResendPlan<R> {
     pub request: R,
-    /// The number of selected events, including those that the relay will omit, for example because no route matches.
+    /// The number of selected events, including those that the relay will omit, for example
+    /// because no route matches.
     pub events: u64,
     /// The number of ordering keys that these events have.
     pub keys: u64,
@@ -100,14 +104,16 @@ pub struct ResendPlan<R> {
     pub forecast: ResendForecast,
     /// Names the relay and its database, so that an operator notices a wrong configuration file.
     pub relay: String,
-    /// Warnings for the operator, such as that later events are included or that a resend is repeated.
+    /// Warnings for the operator, such as that later events are included or that a resend is
+    /// repeated.
     pub notes: Vec<String>,
 }
 
 /// Access to the resend jobs of a relay, or of its shards, in PostgreSQL.
 pub struct ResendJobs {
     session: SqlSession,
-    /// The name of the set of shards, or of the unsharded relay, under which incomplete keys are stored.
+    /// The name of the set of shards, or of the unsharded relay, under which incomplete keys are
+    /// stored.
     set_name: String,
     /// Describes the relay and its database for the operator.
     relay: String,
@@ -188,7 +194,8 @@ impl ResendStore for ResendJobs {
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
-        // Either all jobs are stored, or none is and the result names the shard that rejects its job.
+        // Either all jobs are stored, or none is and the result names the shard that rejects its
+        // job.
         let rejecting_slot = resend::submit_all(&self.session, jobs).await?;
         match rejecting_slot {
             Some(slot) => Err(explain_rejected_job(&self.session, slot).await?),
@@ -231,8 +238,8 @@ impl ResendStore for ResendJobs {
 
 /// Plans the job of one shard, and adds its events to `forecast` and its warnings to `notes`.
 ///
-/// Returns `None` if the options have neither a filter nor `all`. The inner error explains why no events match, which is
-/// a failure only if no other shard has any.
+/// Returns `None` if the options have neither a filter nor `all`. The inner error explains why no
+/// events match, which is a failure only if no other shard has any.
 async fn plan_shard(
     session: &SqlSession,
     slot: &str,
@@ -267,7 +274,8 @@ async fn plan_shard(
     for table in &tables {
         let totals =
             count_table(session, config, table, &parked_queues, &mut router, forecast).await?;
-        // The later events of a key cannot be selected unless the table shows in which order its rows were written.
+        // The later events of a key cannot be selected unless the table shows in which order its
+        // rows were written.
         if totals.events > 0 && !table.has_order && !options.only {
             return Err(unordered_table_failure(
                 &table.table.name.to_string(),
@@ -295,14 +303,16 @@ async fn plan_shard(
         to: redirect,
         rate: options.rate.and_then(|rate| usize::try_from(rate).ok()),
         asked_at: Timestamp::now(),
-        // A table does not record the commit LSNs of its rows, so the resent events use the current end of the WAL instead.
+        // A table does not record the commit LSNs of its rows, so the resent events use the current
+        // end of the WAL instead.
         lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
         events,
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
-        // The *layout* records which table and routes the job's saved position refers to, so that a resumed job notices if they have
-        // changed. It is empty until the relay starts the job.
+        // The *layout* records which table and routes the job's saved position refers to, so that a
+        // resumed job notices if they have changed. It is empty until the relay starts the
+        // job.
         layout: Some(ResendLayout::default()),
     };
 
@@ -314,8 +324,8 @@ async fn plan_shard(
     Ok(Some(Ok(job)))
 }
 
-/// Counts the selected rows of one table, and adds them to `forecast`. `parked_queues` summarizes the shard's parked
-/// events by key, because the resend may omit such keys.
+/// Counts the selected rows of one table, and adds them to `forecast`. `parked_queues` summarizes
+/// the shard's parked events by key, because the resend may omit such keys.
 async fn count_table(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -335,7 +345,8 @@ async fn count_table(
             match ParkedKeyOutcome::predict(queue, &config.sinks) {
                 // The resend waits for the parked events, and then sends this key as usual.
                 ParkedKeyOutcome::Awaited => continue,
-                // The relay omits a key whose parked events need an operator. The stored failure does not show whether these do.
+                // The relay omits a key whose parked events need an operator. The stored failure
+                // does not show whether these do.
                 ParkedKeyOutcome::Uncertain => forecast.add_uncertain_key(ordering_key),
                 ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
             }
@@ -343,15 +354,17 @@ async fn count_table(
         }
     }
 
-    // The rows are counted in groups, by the columns that determine their destination. Also grouping by key returns a row
-    // for every key, so it is done only if some keys may be omitted.
+    // The rows are counted in groups, by the columns that determine their destination. Also
+    // grouping by key returns a row for every key, so it is done only if some keys may be
+    // omitted.
     let mut group_by = router.destination_inputs(shape);
     if has_parked_keys {
         group_by.extend(router.key_columns(shape).parts);
     }
     let on_group = |event: &OutboxEvent, count: u64| forecast.add(router, event, count);
     let totals = table.count(session, &group_by, on_group).await?;
-    // `matches` counts the rows that the filter selects, and `events` also the later rows of their keys.
+    // `matches` counts the rows that the filter selects, and `events` also the later rows of their
+    // keys.
     forecast.later_events += totals.events.saturating_sub(totals.matches);
     Ok(totals)
 }
@@ -390,8 +403,9 @@ impl ResendOptions {
     }
 }
 
-/// Checks that `name` is valid as the destination of a redirect. The stored request does not say whether it names a topic,
-/// a queue, a subject or a path, so the routes must have only one of these kinds.
+/// Checks that `name` is valid as the destination of a redirect. The stored request does not say
+/// whether it names a topic, a queue, a subject or a path, so the routes must have only one of
+/// these kinds.
 fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     let mut kinds = config.routes.iter().filter_map(|route| match route.target {
         TargetConfig::Topic { rules, .. } => Some(rules),
@@ -399,7 +413,8 @@ fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     });
     let Some(rules) = kinds.next() else { return Ok(()) };
     let kind_name = rules.word;
-    // Each kind has one static instance of its rules. The word does not identify it, because Kafka and SNS both have topics.
+    // Each kind has one static instance of its rules. The word does not identify it, because Kafka
+    // and SNS both have topics.
     if let Some(other) = kinds.find(|other| !std::ptr::eq(*other, rules)) {
         let mixture = if other.word == kind_name {
             format!("{kind_name}s in different kinds of sinks")
@@ -448,7 +463,8 @@ fn unordered_table_failure(name: &str, quoted_name: &str) -> Failure {
     )
 }
 
-/// Finds out why the job of the shard `slot` could not be stored, and returns that as `Ok`. `Err` means that the lookup failed.
+/// Finds out why the job of the shard `slot` could not be stored, and returns that as `Ok`. `Err`
+/// means that the lookup failed.
 async fn explain_rejected_job(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     Ok(match resend::read(session, slot).await? {
         Some(job) => Failure::definite(format!(
@@ -462,8 +478,8 @@ async fn explain_rejected_job(session: &SqlSession, slot: &str) -> Result<Failur
     })
 }
 
-/// Fails if a resend with `--only` would write to a compacted Kafka topic, which would then keep the old event in place
-/// of the newest one of its key.
+/// Fails if a resend with `--only` would write to a compacted Kafka topic, which would then keep
+/// the old event in place of the newest one of its key.
 pub(super) async fn refuse_compacted<S>(
     config: &Config<S>,
     forecast: &ResendForecast,
@@ -472,7 +488,8 @@ pub(super) async fn refuse_compacted<S>(
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let SinkConfig::Kafka(kafka) = sink else { continue };
         let mut topics = Vec::new();
-        // A count refers to its sink by index. `diverted_to` is set if a redirect replaces its routed destination.
+        // A count refers to its sink by index. `diverted_to` is set if a redirect replaces its
+        // routed destination.
         for count in destinations.iter().filter(|count| usize::from(count.sink.0) == index) {
             if let Destination::Topic(topic) = count.diverted_to.as_ref().unwrap_or(count.routed) {
                 topics.push(topic.to_string());

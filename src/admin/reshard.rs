@@ -41,7 +41,8 @@ pub struct ReshardOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
     pub target_count: u32,
-    /// Allows the resulting relay to use a publication that another relay reads, as can happen when returning to one shard.
+    /// Allows the resulting relay to use a publication that another relay reads, as can happen
+    /// when returning to one shard.
     pub share_publication: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
@@ -55,7 +56,8 @@ pub struct ReshardPlan<'a> {
     stored_shards: Members,
     /// The current shard count.
     pub current_count: u32,
-    /// Why the handover would have to wait, or `None` if nothing delayed it when the plan was made.
+    /// Why the handover would have to wait, or `None` if nothing delayed it when the plan was
+    /// made.
     obstacle: Option<String>,
 }
 
@@ -87,7 +89,8 @@ pub async fn plan<'a>(
     Ok(plan)
 }
 
-/// Carries the plan out, and reports each step. After a transient failure, it makes a new plan and resumes.
+/// Carries the plan out, and reports each step. After a transient failure, it makes a new plan and
+/// resumes.
 pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let config = plan.config;
     let options = plan.options;
@@ -107,8 +110,9 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
         let is_handed_over = plan.current_count == options.target_count;
         let is_still_pending = plan.stored_shards.pending_count() == Some(options.target_count);
         if has_created_states && !is_handed_over && !is_still_pending {
-            // The pending shards are gone without a handover, so a concurrent `reshard` has canceled them. Clean up again, because this
-            // process may have created a slot since then.
+            // The pending shards are gone without a handover, so a concurrent `reshard` has
+            // canceled them. Clean up again, because this process may have created a
+            // slot since then.
             plan.remove_pending(options.target_count, observer).await?;
             return Err(Failure::definite("another command has canceled this reshard"));
         }
@@ -121,7 +125,8 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
 }
 
 impl ReshardPlan<'_> {
-    /// Returns what [`apply`] would do. Each step is a verb, such as `drop`, and a description of its object.
+    /// Returns what [`apply`] would do. Each step is a verb, such as `drop`, and a description of
+    /// its object.
     pub fn steps(&self) -> Vec<(&'static str, String)> {
         let from = self.current_count;
         let to = self.options.target_count;
@@ -150,8 +155,9 @@ impl ReshardPlan<'_> {
         steps
     }
 
-    /// Makes one attempt at the remaining steps. It sets `has_created_states` once the pending states exist, so that a retry
-    /// does not create them again, which would undo another command's cancellation.
+    /// Makes one attempt at the remaining steps. It sets `has_created_states` once the pending
+    /// states exist, so that a retry does not create them again, which would undo another
+    /// command's cancellation.
     async fn run(
         &self,
         has_created_states: &mut bool,
@@ -189,7 +195,8 @@ impl ReshardPlan<'_> {
         loop {
             // This creates or repairs the publications and slots of the new shards.
             init::prepare_pending_shards(&setup, PendingStep::Sources, session, observer).await?;
-            // The handover is first checked without locks, so that waiting does not delay the relays.
+            // The handover is first checked without locks, so that waiting does not delay the
+            // relays.
             let handover = Handover::read(session, &old, &new).await?;
             handover.check_preconditions()?;
             let obstacle = match handover.obstacle(session).await? {
@@ -237,7 +244,8 @@ impl ReshardPlan<'_> {
         self.drop_publications(shard_count, observer).await
     }
 
-    /// Drops the slots and publications of the shards that a handover has replaced, if any, and then the record of them.
+    /// Drops the slots and publications of the shards that a handover has replaced, if any, and
+    /// then the record of them.
     async fn drop_replaced(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {
         let session = &self.session;
         let set = self.config.source.sharding.set_name.as_deref().unwrap_or_default();
@@ -288,7 +296,8 @@ impl ReshardPlan<'_> {
         Ok(())
     }
 
-    /// Returns the size of a pending set that an earlier reshard to another count has left. This command cancels that set.
+    /// Returns the size of a pending set that an earlier reshard to another count has left. This
+    /// command cancels that set.
     fn abandoned_shard_count(&self) -> Option<u32> {
         self.stored_shards
             .pending_count()

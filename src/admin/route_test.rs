@@ -41,8 +41,9 @@ pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
-        // The tests never contact a schema registry, so its settings may remain unresolved. These are parts of their paths:
-        // `].schema.` matches the settings under `routes[0].schema`, for example.
+        // The tests never contact a schema registry, so its settings may remain unresolved. These
+        // are parts of their paths: `].schema.` matches the settings under
+        // `routes[0].schema`, for example.
         let registry_settings = ["].schema.", ".avro.registry", ".json_schema.registry"];
         sections.iter().any(|section| path.starts_with(section))
             && !registry_settings.iter().any(|setting| path.contains(setting))
@@ -59,7 +60,8 @@ pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     }
 }
 
-/// Runs one test from `file`. Unmet expectations are part of the result, and an error means that the test itself is invalid.
+/// Runs one test from `file`. Unmet expectations are part of the result, and an error means that
+/// the test itself is invalid.
 pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult, ConfigError> {
     let event = row::event(&config.source, test)?;
     let transaction = Transaction {
@@ -69,7 +71,8 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
 
     // This holds the decoded form of an Avro key or value, under the name `key` or `value`.
     let mut decoded = BTreeMap::new();
-    // `outcome` is the word that `expect.outcome` must match, `detail` explains it in a failure, and `actual` has the message's fields.
+    // `outcome` is the word that `expect.outcome` must match, `detail` explains it in a failure,
+    // and `actual` has the message's fields.
     let (outcome, detail, actual) = match Router::new(config).route(event, &transaction) {
         Routed::Deliver(event) => {
             require_local_schemas(config, &event, test)?;
@@ -126,7 +129,8 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
     })
 }
 
-/// Fails if the event's route has a schema that is only in a registry. A test must not pass because a schema was skipped.
+/// Fails if the event's route has a schema that is only in a registry. A test must not pass because
+/// a schema was skipped.
 fn require_local_schemas(
     config: &Config,
     event: &RoutedEvent,
@@ -183,8 +187,8 @@ fn message_fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Byte
     standard_fields.chain(headers).filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-/// Returns the difference, or `None` if the values match. An expected JSON value is compared structurally. Other text
-/// must equal the actual bytes, or their `\x…` hexadecimal form.
+/// Returns the difference, or `None` if the values match. An expected JSON value is compared
+/// structurally. Other text must equal the actual bytes, or their `\x…` hexadecimal form.
 fn compare(expected: &SampleValue, actual: Option<&Bytes>) -> Option<FieldDifference> {
     let json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
     let is_equal = match (&expected.text, actual) {
@@ -211,7 +215,8 @@ mod tests {
 
     const ROW: &str = "{id: 7, aggregate_type: order, aggregate_id: a, paid: true, created_at: '2026-01-01T01:00:00+01:00', payload: {total: '1', n: 1}}";
 
-    /// Tests [`ROW`] with one route. Returns the names of the fields that differ from `expect`, or the error message.
+    /// Tests [`ROW`] with one route. Returns the names of the fields that differ from `expect`, or
+    /// the error message.
     fn differences(route: &str, expect: &str) -> Result<Vec<String>, String> {
         let text = format!("source: {{postgres: {{url: '${{env:URL}}'}}}}\nroutes: [{route}]");
         let inspection =
@@ -227,8 +232,8 @@ mod tests {
     #[test]
     fn each_part_of_a_message_is_compared() {
         let route = "{match: {paid: true}, headers: {at: '${created_at|epoch_ms}'}}";
-        // 1767225600000 is the row's `created_at` in Unix milliseconds. The sink, topic, key and `id` header are the defaults, and
-        // `b: null` expects that there is no header `b`.
+        // 1767225600000 is the row's `created_at` in Unix milliseconds. The sink, topic, key and
+        // `id` header are the defaults, and `b: null` expects that there is no header `b`.
         let right = "{sink: stdout, topic: outbox.event.order, key: a, headers: {id: 7, at: 1767225600000, b: null}, value: {n: 1, total: '1'}}";
         assert_eq!(differences(route, right), Ok(vec![]));
         assert_eq!(differences(route, r#"{value: '{"n": 1, "total": "1"}'}"#), Ok(vec![]));

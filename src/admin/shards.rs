@@ -1,5 +1,5 @@
-//! Reads the stored state of a set of shards, and the server's replication slots, for `pgoutbox status`. Both come from
-//! the database, so no relay needs to be running.
+//! Reads the stored state of a set of shards, and the server's replication slots, for `pgoutbox
+//! status`. Both come from the database, so no relay needs to be running.
 
 use super::connection;
 use crate::config::{Config, PostgresConfig};
@@ -27,7 +27,8 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
     Ok((status, parked))
 }
 
-/// Returns the statistics of the server's replication slots, or `None` if reading them fails or times out.
+/// Returns the statistics of the server's replication slots, or `None` if reading them fails or
+/// times out.
 pub async fn slot_statistics(config: &Config<PostgresConfig>) -> Option<Vec<SlotStatistics>> {
     let read = async { read_slots(&Settings::from_config(config).ok()?).await.ok() };
     tokio::time::timeout(std::time::Duration::from_secs(5), read).await.ok().flatten()

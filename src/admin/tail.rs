@@ -29,8 +29,8 @@ pub struct Tail {
     pub preview_reason: Option<Failure>,
 }
 
-/// Starts to read. If `unconfirmed` is set, it starts at the relay's first unconfirmed event, and otherwise it reads
-/// only new events.
+/// Starts to read. If `unconfirmed` is set, it starts at the relay's first unconfirmed event, and
+/// otherwise it reads only new events.
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
     let relay_to_follow = if unconfirmed { config.source.slot.clone() } else { None };
     if unconfirmed && relay_to_follow.is_none() {
@@ -39,7 +39,8 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     }
 
     let is_polling_relay = config.source.mode == SourceMode::Table;
-    // `tail` reads like a trial, without stored state. An `Ordinary` trial streams from a temporary slot.
+    // `tail` reads like a trial, without stored state. An `Ordinary` trial streams from a temporary
+    // slot.
     let temporary_slot_config =
         config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
     // Stream from a temporary slot and return, or else find the reason to fall back to the preview.
@@ -51,7 +52,8 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
         match Box::pin(stream_from_temporary_slot(temporary_slot_config, relay_to_follow.clone()))
             .await
         {
-            // A polling relay usually has no publication, so a failure is expected here, and the preview is used instead.
+            // A polling relay usually has no publication, so a failure is expected here, and the
+            // preview is used instead.
             Err(failure) if is_polling_relay => failure,
             started => return started,
         }
@@ -65,8 +67,9 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     Ok(Tail { source, changes, preview_reason: Some(preview_reason) })
 }
 
-/// Runs the checks of `pgoutbox run`, except those of the relay's slot and state, and streams from a temporary slot.
-/// That slot starts at the position of `slot_to_copy`, or else at the end of the WAL.
+/// Runs the checks of `pgoutbox run`, except those of the relay's slot and state, and streams from
+/// a temporary slot. That slot starts at the position of `slot_to_copy`, or else at the end of the
+/// WAL.
 async fn stream_from_temporary_slot(
     config: Config<PostgresConfig>,
     slot_to_copy: Option<String>,
@@ -82,11 +85,13 @@ async fn stream_from_temporary_slot(
     let session = client::connect(&settings, "pgoutbox tail").await?;
     let catalog = Catalog::read(&session, &config.source, /* known */ Vec::new()).await?;
 
-    // The fields with default values matter only to a relay that has stored state or earlier sessions.
+    // The fields with default values matter only to a relay that has stored state or earlier
+    // sessions.
     let subscription = Subscription {
         budget: SlotBudget::default(),
         settings,
-        // Other commands recognize a relay by the application name `pgoutbox:<relay>`, so this name must not have that form.
+        // Other commands recognize a relay by the application name `pgoutbox:<relay>`, so this name
+        // must not have that form.
         application_name: "pgoutbox tail".to_owned(),
         slot_to_copy,
         required_columns: report.required_columns,

@@ -1,7 +1,8 @@
 //! Finds out what happened to an event, for `pgoutbox trace`.
 //!
-//! An event can be in a schedule table, in its outbox table, in the relay's memory, in `pgoutbox.parked` or in the
-//! receipts. It moves through these in that order, so reading them in the same order cannot miss it.
+//! An event can be in a schedule table, in its outbox table, in the relay's memory, in
+//! `pgoutbox.parked` or in the receipts. It moves through these in that order, so reading them in
+//! the same order cannot miss it.
 //!
 //! A *receipt source* is a table's OID and name, under which its receipts are stored. A table that
 //! was renamed or recreated can have several.
@@ -57,7 +58,8 @@ struct Tracer<'a, L> {
     views: Vec<RelayView>,
     /// Limits the search to one table.
     table: Option<String>,
-    /// Asks the running relay how many matching events it has in memory. It yields `None` if no relay answers.
+    /// Asks the running relay how many matching events it has in memory. It yields `None` if no
+    /// relay answers.
     locate_in_memory: L,
     /// `None` if the receipts cannot be read.
     audit: Option<AuditResults>,
@@ -106,7 +108,8 @@ where
         });
     }
 
-    // A `ParkedFilter` selects events by table and ID. This module uses it for every search, not only for parked events.
+    // A `ParkedFilter` selects events by table and ID. This module uses it for every search, not
+    // only for parked events.
     let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
     let scheduled = find_scheduled(&session, &config.source, target, &table_filter).await;
     let rows = rows::find(&session, &shards, &views, target, &table_filter).await?;
@@ -136,7 +139,8 @@ where
     Ok([events, scheduled].concat())
 }
 
-/// Finds the target's events in the schedule tables. `table_filter` may name a schedule table or its outbox.
+/// Finds the target's events in the schedule tables. `table_filter` may name a schedule table or
+/// its outbox.
 async fn find_scheduled(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -179,8 +183,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             found.push((row, in_memory, parked));
         }
 
-        // A parked row needs no receipt lookup, unless it has no creation time: the parked event may then belong to an
-        // earlier row with the same ID.
+        // A parked row needs no receipt lookup, unless it has no creation time: the parked event
+        // may then belong to an earlier row with the same ID.
         let needs_receipt_lookup = |row: &OutboxRow, parked: &Option<TracedEvent>| {
             parked.is_none() || row.created_at.is_none()
         };
@@ -193,7 +197,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let answers = found.into_iter().map(|(row, in_memory, parked)| {
             let receipt =
                 if needs_receipt_lookup(row, &parked) { receipts.next().flatten() } else { None };
-            // The parked event is outdated if the receipt records a delivery after it was parked or skipped.
+            // The parked event is outdated if the receipt records a delivery after it was parked or
+            // skipped.
             let current_parked = match (parked, &receipt) {
                 (Some(parked), Some(receipt)) if parked.is_superseded_by(receipt) => None,
                 (parked, _) => parked,
@@ -206,7 +211,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         Ok(answers.collect())
     }
 
-    /// Determines the state of a row that is not parked. `in_memory` is the relay's answer, if it has given one.
+    /// Determines the state of a row that is not parked. `in_memory` is the relay's answer, if it
+    /// has given one.
     fn trace_unparked_row(
         &self,
         row: &OutboxRow,
@@ -240,13 +246,15 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             // A row filter excludes the row from this relay.
             None if !row.is_event => event.excluded(),
             None if !row.is_processed => {
-                // If the table is pinned, the row may be waiting for a backfill, and the pin says why.
+                // If the table is pinned, the row may be waiting for a backfill, and the pin says
+                // why.
                 let gap_reason = row.state.pin_of(row.table.oid).map(|pin| &*pin.reason);
                 event.unsettled(in_memory, gap_reason)
             }
             // The receipt is missing, but the audit has no finding for the row yet.
             None if needs_receipt => event.unaccounted(None),
-            // A row after the horizon would normally need a receipt, so an exemption must cover this one.
+            // A row after the horizon would normally need a receipt, so an exemption must cover
+            // this one.
             None if row.is_after_receipt_horizon && !row.needs_receipt => event.exempt(),
             None => {
                 let receipt_horizon = row.state.receipt_horizon(row.table.oid, &row.table);
@@ -255,14 +263,15 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
     }
 
-    /// Traces `id` in the tables that have none of the `rows` already found. An event can outlive its row as a parked
-    /// event, a receipt or a finding of the audit.
+    /// Traces `id` in the tables that have none of the `rows` already found. An event can outlive
+    /// its row as a parked event, a receipt or a finding of the audit.
     async fn trace_without_row(
         &self,
         id: &str,
         rows: &[OutboxRow],
     ) -> Result<Vec<TracedEvent>, Failure> {
-        // IDs are stored as their column's type prints them, such as a UUID in lower case, so search for each form.
+        // IDs are stored as their column's type prints them, such as a UUID in lower case, so
+        // search for each form.
         let tables = self.views.iter().flat_map(|view| view.catalog.tables.values());
         let id_types = tables.filter_map(|table| table.id_cast_type()).collect();
         let id_by_type = rows::normalize_id(&self.session, id, id_types).await?;
@@ -287,7 +296,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             sources.retain(|it| !searched.contains(it));
         }
 
-        // Map each remaining table's name to the forms of the ID to look for, and to its receipt sources.
+        // Map each remaining table's name to the forms of the ID to look for, and to its receipt
+        // sources.
         let mut searches: BTreeMap<String, (Vec<String>, Vec<ReceiptSource>)> = BTreeMap::new();
         for source in sources {
             let current_table = self.views.iter().find_map(|view| view.catalog.get(source.oid));
@@ -308,10 +318,11 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             }
         }
 
-        // Use each table's latest receipt. It replaces a skipped event or dead letter only if it shows a later delivery,
-        // and never replaces an event that is still parked.
+        // Use each table's latest receipt. It replaces a skipped event or dead letter only if it
+        // shows a later delivery, and never replaces an event that is still parked.
         for (table, (ids, sources)) in searches {
-            // Without a row, there is neither a creation time nor a transaction ID (`not_before`) to narrow the search.
+            // Without a row, there is neither a creation time nor a transaction ID (`not_before`)
+            // to narrow the search.
             let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
             let wanted: Vec<_> =
                 keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
@@ -342,8 +353,9 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         // The database has no trace of the event, so its table is unknown.
         let event = TracedEvent::new(id, None);
-        // `registry.receipts` is the period in which a shard has stored every receipt. Its receipts are complete from the start of that
-        // period (`horizon`), or from the expiry cutoff if that is later. The latest of these times holds for all shards.
+        // `registry.receipts` is the period in which a shard has stored every receipt. Its receipts
+        // are complete from the start of that period (`horizon`), or from the expiry cutoff
+        // if that is later. The latest of these times holds for all shards.
         let receipts_complete_since = self
             .views
             .iter()
@@ -362,8 +374,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         Ok(vec![event.unknown(self.receipts_since(receipts_complete_since))])
     }
 
-    /// Returns each table's newest event in `pgoutbox.parked` that matches `filter`, by table name. If `row` is given,
-    /// the events of other rows with the same ID are left out.
+    /// Returns each table's newest event in `pgoutbox.parked` that matches `filter`, by table name.
+    /// If `row` is given, the events of other rows with the same ID are left out.
     async fn find_parked(
         &self,
         filter: &ParkedFilter,
@@ -410,8 +422,9 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     ) -> Result<bool, Failure> {
         let slots = [slot.to_owned()];
         let config = &row.table.config;
-        // Read the receipt key and the `xmin` of the row that the parked event came from, and compare them with those of `row`.
-        // The closures supply the table's configuration and description, which name the creation time column for that key.
+        // Read the receipt key and the `xmin` of the row that the parked event came from, and
+        // compare them with those of `row`. The closures supply the table's configuration
+        // and description, which name the creation time column for that key.
         let stored = parked::stored_identities(
             &self.session,
             &slots,
@@ -431,8 +444,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
     }
 
-    /// Returns the time from which every event has a receipt: the later of the receipt horizon and the expiry cutoff.
-    /// Returns `None` if neither exists, or if the receipts cannot be read.
+    /// Returns the time from which every event has a receipt: the later of the receipt horizon and
+    /// the expiry cutoff. Returns `None` if neither exists, or if the receipts cannot be read.
     fn receipts_since(&self, receipt_horizon: Option<Timestamp>) -> Option<Timestamp> {
         let expired_before = self.audit.as_ref()?.expired_before;
         [receipt_horizon, expired_before].into_iter().flatten().max()

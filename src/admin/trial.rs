@@ -1,4 +1,5 @@
-//! Decides how a trial (`pgoutbox run --url`) reads the database. Planning changes nothing in the database.
+//! Decides how a trial (`pgoutbox run --url`) reads the database. Planning changes nothing in the
+//! database.
 //!
 //! A trial either *delivers* events to a broker, or only prints them. A *lasting relay* stores its
 //! position, so that it can resume later.
@@ -54,13 +55,15 @@ pub struct TrialPlan {
 /// What a trial does to the database.
 #[derive(Debug)]
 pub enum TrialEffect {
-    /// The trial previews the tables or reads a copy of a slot. The `Failure` does not stop it, but explains this fallback to the user.
+    /// The trial previews the tables or reads a copy of a slot. The `Failure` does not stop it, but
+    /// explains this fallback to the user.
     ReadOnly(Failure),
     /// The trial reads a temporary slot through an existing publication, which needs no change.
     TemporarySlot,
     /// The trial creates the publication or adds a table to it, and then reads a temporary slot.
     TemporarySlotAndPublication,
-    /// The trial stores its position under this relay name, which is new or was created by an earlier trial.
+    /// The trial stores its position under this relay name, which is new or was created by an
+    /// earlier trial.
     OwnRelay(String),
     /// The trial advances a relay or a slot that may belong to another deployment.
     ExistingRelay,
@@ -71,7 +74,8 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: TrialOptions,
 ) -> Result<TrialPlan, Failure> {
-    // The URL may lead to a connection pooler such as PgBouncer, which must not make the planning fail.
+    // The URL may lead to a connection pooler such as PgBouncer, which must not make the planning
+    // fail.
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(config)? };
     let session = client::connect(&settings, APPLICATION_NAME).await?;
     let planner = Planner {
@@ -107,7 +111,8 @@ pub async fn create_missing_table(
 
 struct Planner<'a> {
     context: Context<'a>,
-    /// The kind and the sinks of the planned trial, for comparison with those stored for an existing relay.
+    /// The kind and the sinks of the planned trial, for comparison with those stored for an
+    /// existing relay.
     deployment: Deployment,
     options: TrialOptions,
 }
@@ -121,7 +126,8 @@ impl Planner<'_> {
         Ok(match PublicationNeed::find(&self.context).await? {
             PublicationNeed::Nothing => self.as_requested(TrialEffect::TemporarySlot),
             PublicationNeed::Change => self.as_requested(TrialEffect::TemporarySlotAndPublication),
-            // The publication needs a change that could affect its other readers, or that the role may not make.
+            // The publication needs a change that could affect its other readers, or that the role
+            // may not make.
             PublicationNeed::SharedChange(obstacle) | PublicationNeed::Denied(obstacle) => {
                 self.preview(self.default_preview_start(), obstacle)
             }
@@ -140,7 +146,8 @@ impl Planner<'_> {
 
         let (plan, stored) = match NamedRelay::find(session, name).await? {
             NamedRelay::Absent => (self.plan_new_relay(name).await?, None),
-            // The stored state cannot be read, so it is unknown whose position the trial would advance.
+            // The stored state cannot be read, so it is unknown whose position the trial would
+            // advance.
             NamedRelay::Unreadable(failure) if self.deployment.delivers() => return Err(failure),
             NamedRelay::Unreadable(failure) => {
                 return Ok(self.preview(self.default_preview_start(), failure));
@@ -232,8 +239,9 @@ impl Planner<'_> {
             {
                 return Ok(read_only(config, reason));
             }
-            // The preview starts at the relay's position, unless `name` is a set of shards, which has no single position. In that case,
-            // `stored` is the state of one shard, whose slot name differs from `name`.
+            // The preview starts at the relay's position, unless `name` is a set of shards, which
+            // has no single position. In that case, `stored` is the state of one shard,
+            // whose slot name differs from `name`.
             let start = if stored.row.slot == name {
                 PreviewStart::PositionOfRelay(name.to_owned())
             } else {
@@ -246,8 +254,9 @@ impl Planner<'_> {
             DeploymentKind::Trial => TrialEffect::OwnRelay(name.to_owned()),
             DeploymentKind::Configured | DeploymentKind::Unknown => TrialEffect::ExistingRelay,
         });
-        // Warn that the trial takes over the position, unless the owner only printed, or was an earlier run with the same sinks. An owner
-        // with a configuration file never counts as such a run, because its routes can choose other topics on the same brokers.
+        // Warn that the trial takes over the position, unless the owner only printed, or was an
+        // earlier run with the same sinks. An owner with a configuration file never counts
+        // as such a run, because its routes can choose other topics on the same brokers.
         let resumes_earlier_run =
             owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.deployment);
         if !resumes_earlier_run && !owner.is_printing_trial() {
@@ -263,8 +272,9 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// Adjusts `plan` if it would add a table to a publication that other clients may read. A new trial that only prints becomes a
-    /// preview, and any other trial gets a warning. `stored` is the relay's stored state, or `None` for a new relay.
+    /// Adjusts `plan` if it would add a table to a publication that other clients may read. A new
+    /// trial that only prints becomes a preview, and any other trial gets a warning. `stored`
+    /// is the relay's stored state, or `None` for a new relay.
     async fn protect_publication(
         &self,
         mut plan: TrialPlan,
@@ -323,7 +333,8 @@ impl Planner<'_> {
         Ok(self.preview(self.default_preview_start(), reason))
     }
 
-    /// Returns a configuration that reads a temporary copy of the slot `name`, or `None` if that is not possible.
+    /// Returns a configuration that reads a temporary copy of the slot `name`, or `None` if that is
+    /// not possible.
     async fn copy_of_slot(
         &self,
         name: &str,
@@ -345,8 +356,9 @@ impl Planner<'_> {
         Ok(is_possible.then_some(copy))
     }
 
-    /// Returns where a preview starts if it does not start at an existing relay's position. A trial that delivers sends only new rows,
-    /// because another poller may be about to send the rows that are not marked yet (`UnsentRows`).
+    /// Returns where a preview starts if it does not start at an existing relay's position. A trial
+    /// that delivers sends only new rows, because another poller may be about to send the rows
+    /// that are not marked yet (`UnsentRows`).
     fn default_preview_start(&self) -> PreviewStart {
         if self.deployment.delivers() || self.options.skips_existing_rows {
             PreviewStart::NewRows
@@ -355,7 +367,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns a plan that uses the preview. `reason` tells the user why the requested source is not used.
+    /// Returns a plan that uses the preview. `reason` tells the user why the requested source is
+    /// not used.
     fn preview(&self, start: PreviewStart, reason: Failure) -> TrialPlan {
         let mut config = self.context.config.clone();
         config.source = config.source.without_stored_state(TrialSource::Preview(start));
@@ -378,8 +391,9 @@ async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo
     Ok(found.filter(|slot| slot.is_local_pgoutput() && !slot.is_lost()))
 }
 
-/// Returns the first table whose status column polling would set for the first time, and that column.
-/// Fails if a table cannot be polled at all, which `init` would find only after creating the schema.
+/// Returns the first table whose status column polling would set for the first time, and that
+/// column. Fails if a table cannot be polled at all, which `init` would find only after creating
+/// the schema.
 fn first_new_status_column<'a>(
     catalog: &'a Catalog,
     stored: Option<&StoredState>,
@@ -387,7 +401,8 @@ fn first_new_status_column<'a>(
     for table in catalog.tables.values() {
         let status_column = match table.polling_status_column() {
             Ok(Some(status_column)) => status_column,
-            // Only a table that is configured by name must be pollable. One that matches a pattern is skipped.
+            // Only a table that is configured by name must be pollable. One that matches a pattern
+            // is skipped.
             Err(failure) if table.is_named => return Err(failure),
             Ok(None) | Err(_) => continue,
         };

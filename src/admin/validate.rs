@@ -1,4 +1,5 @@
-//! Checks a configuration file for `pgoutbox config validate`, without contacting servers or requiring secrets.
+//! Checks a configuration file for `pgoutbox config validate`, without contacting servers or
+//! requiring secrets.
 //!
 //! The input is an [`Inspection`]. The values that it has substituted for invalid and unresolved
 //! ones must not cause findings of their own.
@@ -12,7 +13,8 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::sink::kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
 
-/// Returns the findings for `file`: errors in file order, then warnings, then the values that could not be checked.
+/// Returns the findings for `file`: errors in file order, then warnings, then the values that could
+/// not be checked.
 pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     let Inspection { config, errors, unresolved, locations } = inspection;
     let mut errors =
@@ -24,7 +26,8 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
         .flat_map(|config| client_errors(config).into_iter().chain(certificate_error(config)));
     for (path, failure) in setting_errors {
         let location = locations.get(&path).copied().unwrap_or_default();
-        // An error about a substitute means nothing, but an unknown Kafka property is wrong whatever its value.
+        // An error about a substitute means nothing, but an unknown Kafka property is wrong
+        // whatever its value.
         let is_resolved = unresolved.iter().all(|value| value.path != path);
         if failure.error_code() == Some(UNKNOWN_PROPERTY) || is_resolved {
             errors.push((location, failure));
@@ -58,7 +61,8 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     findings
 }
 
-/// Returns the path and the error of each setting that the PostgreSQL or Kafka client library would reject.
+/// Returns the path and the error of each setting that the PostgreSQL or Kafka client library would
+/// reject.
 pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
     let url_error = config.postgres().and_then(|it| Settings::from_config(&it).err());
     let mut errors =
@@ -75,15 +79,17 @@ pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
     errors
 }
 
-/// Returns the setting's path and the error if the HTTP endpoint's TLS files cannot be loaded. Missing files are not
-/// an error, because they are secrets and need not be available during validation.
+/// Returns the setting's path and the error if the HTTP endpoint's TLS files cannot be loaded.
+/// Missing files are not an error, because they are secrets and need not be available during
+/// validation.
 fn certificate_error(config: &Config) -> Option<(String, Failure)> {
     let files =
         config.http_tls.as_ref().filter(|tls| tls.cert_file.is_file() && tls.key_file.is_file())?;
     Some(("http.tls".to_owned(), server_config(files).err()?))
 }
 
-/// Returns the configuration's warnings as findings. `columns` are the outbox tables' column names, if they are known.
+/// Returns the configuration's warnings as findings. `columns` are the outbox tables' column names,
+/// if they are known.
 pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
     let file = config.file.as_deref().unwrap_or(Path::new("configuration"));
     let finding = |warning: ConfigWarning| {
@@ -92,7 +98,8 @@ pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
     config.warnings(columns).into_iter().map(finding).collect()
 }
 
-/// Formats a location as `file:line:column`, or as the file alone for line 0, which means that the line is unknown.
+/// Formats a location as `file:line:column`, or as the file alone for line 0, which means that the
+/// line is unknown.
 fn format_location(file: &Path, Location { line, column }: Location) -> String {
     if line == 0 {
         file.display().to_string()
@@ -106,8 +113,8 @@ mod tests {
     use super::*;
     use crate::report::finding::Level;
 
-    /// Validates `text` without environment variables. Each line that ends in `#: WORDS` must get one finding of `level`
-    /// that contains those words, and the other lines must get none.
+    /// Validates `text` without environment variables. Each line that ends in `#: WORDS` must get
+    /// one finding of `level` that contains those words, and the other lines must get none.
     #[track_caller]
     fn assert_annotated_findings(level: Level, text: &str) {
         let file = Path::new("f");
@@ -184,7 +191,8 @@ routes:
 
     #[test]
     fn showing_payloads_on_a_non_loopback_address_without_a_token_gets_a_warning() {
-        // `:1` is port 1 on all interfaces, and `[::1]:1` is the same port on the loopback interface.
+        // `:1` is port 1 on all interfaces, and `[::1]:1` is the same port on the loopback
+        // interface.
         for (http, expected_warnings) in
             [("listen: ':1'", 1), ("listen: ':1', token: a", 0), ("listen: '[::1]:1'", 0)]
         {

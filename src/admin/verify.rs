@@ -1,4 +1,5 @@
-//! Compares the outbox tables with the Kafka topics that their events go to, for `pgoutbox verify`. It only reads.
+//! Compares the outbox tables with the Kafka topics that their events go to, for `pgoutbox verify`.
+//! It only reads.
 //!
 //! It reads the relay's stored state first, then the rows, and the topics last. Every row that the
 //! state counts as processed must therefore be in its topic by the time the topic is read. An
@@ -74,7 +75,8 @@ use crate::routing::{
 use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
 use crate::sink::start::literal_destinations;
 
-/// Selects the events to compare, by their creation time and topic. A field that is `None` does not restrict them.
+/// Selects the events to compare, by their creation time and topic. A field that is `None` does not
+/// restrict them.
 #[derive(Clone, Debug, Default)]
 pub struct VerifyFilter {
     pub since: Option<Timestamp>,
@@ -95,16 +97,19 @@ struct Comparison<'a> {
     logs: HashMap<usize, TopicLogs>,
     /// The headers to extract from each record.
     headers: WantedHeaders,
-    /// Whether Kafka's timestamps can be compared with the rows' creation times. They cannot if a route takes them from another column.
+    /// Whether Kafka's timestamps can be compared with the rows' creation times. They cannot if a
+    /// route takes them from another column.
     has_comparable_timestamps: bool,
     partitions: PartitionTable,
     /// The events of the current pass.
     events: ComparedEvents,
     /// The event groups, by which a suggested resend selects events.
     groups: EventGroups,
-    /// The records that matched no event and await a lookup by ID, each with its topic and identity.
+    /// The records that matched no event and await a lookup by ID, each with its topic and
+    /// identity.
     unmatched_records: Vec<(ComparedTopic, TopicRecord, u64)>,
-    /// Whether this is the first pass. Rows and records that every pass sees are counted only in the first.
+    /// Whether this is the first pass. Rows and records that every pass sees are counted only in
+    /// the first.
     is_first_pass: bool,
     /// The topics that cannot be verified, because one of their routes sets no event ID header.
     topics_without_ids: BTreeSet<Arc<str>>,
@@ -132,7 +137,8 @@ pub async fn plan(
     Ok(VerifyPlan { session, filter: VerifyFilter { since, until, topic } })
 }
 
-/// Runs the comparison. `on_progress` receives a description of the current step, and its completed fraction.
+/// Runs the comparison. `on_progress` receives a description of the current step, and its completed
+/// fraction.
 pub async fn verify(
     config: &Config<PostgresConfig>,
     VerifyPlan { session, filter }: &VerifyPlan,
@@ -175,8 +181,9 @@ pub async fn verify(
         logs,
         headers: WantedHeaders {
             ids: id_headers.into_iter().map(str::to_owned).collect(),
-            // The first header identifies a resent record, and the second holds a dead letter's original topic. The submodule `records`
-            // reads their values by position, so the order matters.
+            // The first header identifies a resent record, and the second holds a dead letter's
+            // original topic. The submodule `records` reads their values by position,
+            // so the order matters.
             extra: vec![RESENT_HEADER, ORIGINAL_TARGET_HEADER],
         },
         has_comparable_timestamps: has_comparable_timestamps(config),
@@ -202,8 +209,8 @@ fn identity_of(location: &MessageLocation) -> u64 {
     )
 }
 
-/// Returns whether no record's timestamp can be much earlier than its row's creation time. That holds unless a route
-/// takes the timestamp from a column other than `created_at`.
+/// Returns whether no record's timestamp can be much earlier than its row's creation time. That
+/// holds unless a route takes the timestamp from a column other than `created_at`.
 fn has_comparable_timestamps(config: &Config<PostgresConfig>) -> bool {
     config.routes.iter().all(|route| match &route.message.timestamp {
         TimestampConfig::Commit | TimestampConfig::Broker => true,
@@ -248,15 +255,17 @@ impl Comparison<'_> {
 
         self.resolve_event_ids(on_progress).await?;
         let mut table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
-        // A suggested resend needs `--table` to avoid a held table, even if only one table was compared.
+        // A suggested resend needs `--table` to avoid a held table, even if only one table was
+        // compared.
         table_names.extend(self.relay_state.held_table_names());
         self.report.finish(&self.groups, &table_names);
         self.add_notes();
         Ok(self.report)
     }
 
-    /// Adds the existing topics that the routes name literally, so that they are read even if no row maps to them.
-    /// With `--topic`, it adds only that topic and the dead-letter topics, and fails if that topic does not exist.
+    /// Adds the existing topics that the routes name literally, so that they are read even if no
+    /// row maps to them. With `--topic`, it adds only that topic and the dead-letter topics,
+    /// and fails if that topic does not exist.
     fn add_named_topics(&mut self) -> Result<(), Failure> {
         let routes = self.config.routes.iter();
         let dead_letters: Vec<String> =
@@ -284,7 +293,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Asks the brokers which of the compared topics are compacted, and records that in `partitions`.
+    /// Asks the brokers which of the compared topics are compacted, and records that in
+    /// `partitions`.
     async fn detect_compacted_topics(&mut self) -> Result<(), Failure> {
         for (sink, kafka) in kafka_sinks(self.config) {
             let topics = self.partitions.topics().into_iter().filter(|topic| topic.sink == sink);
@@ -313,7 +323,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Routes a row and adds its event to the comparison. A row that has no record to look for is at most counted.
+    /// Routes a row and adds its event to the comparison. A row that has no record to look for is
+    /// at most counted.
     fn add_row(&mut self, table_index: usize, row: &ComparedRow) -> Result<(), Failure> {
         // A scanned row has no commit details, so an empty transaction stands in for them.
         let located = self.router.locate(&row.event, &Transaction::default());
@@ -328,7 +339,8 @@ impl Comparison<'_> {
                 }
                 return Ok(());
             }
-            // The event cannot be routed, so it has no record. Count it under the row's status, such as parked or unprocessed.
+            // The event cannot be routed, so it has no record. Count it under the row's status,
+            // such as parked or unprocessed.
             Located::Undeliverable => {
                 if self.is_first_pass {
                     self.report.absent.add(row.status, 1);
@@ -340,12 +352,14 @@ impl Comparison<'_> {
         let Some(logs) = self.logs.get(&topic.sink) else { return Ok(()) };
         let identity = identity_of(&location);
         let MessageLocation { id, header_id, key, partition, ordering_key, .. } = location;
-        // Unless the route sets the partition, the key's hash selects it. An event without a key is hashed by its ID.
+        // Unless the route sets the partition, the key's hash selects it. An event without a key is
+        // hashed by its ID.
         let partition_of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
         let partition_index =
             self.partitions.index_of(&topic, partition.unwrap_or_else(partition_of_key), logs);
 
-        // A receipt is identified by the event's ID and creation time. If the scan selected no time, take it from the event's columns.
+        // A receipt is identified by the event's ID and creation time. If the scan selected no
+        // time, take it from the event's columns.
         let created =
             row.created_micros.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
         let event = ComparedEvent {
@@ -360,7 +374,8 @@ impl Comparison<'_> {
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };
 
-        // When memory is full, `add` leaves some keys for a later pass. It returns `false` only if the keys cannot be divided further.
+        // When memory is full, `add` leaves some keys for a later pass. It returns `false` only if
+        // the keys cannot be divided further.
         let has_room = self.events.add(event);
         if has_room {
             return Ok(());
@@ -372,12 +387,13 @@ impl Comparison<'_> {
         .fix("use a shorter time range, such as `--since 2h`"))
     }
 
-    /// Returns the event's topic, or `None` if the event is not compared. It also records, for the report, the events of
-    /// sinks other than Kafka, and the topics without an ID header.
+    /// Returns the event's topic, or `None` if the event is not compared. It also records, for the
+    /// report, the events of sinks other than Kafka, and the topics without an ID header.
     fn topic_to_compare(&mut self, location: &MessageLocation) -> Option<ComparedTopic> {
         let sink = usize::from(location.sink.0);
         let is_kafka_sink = self.logs.contains_key(&sink);
-        // NATS subjects and HTTP paths are `Destination::Topic` too, so the kind of destination does not identify the sink.
+        // NATS subjects and HTTP paths are `Destination::Topic` too, so the kind of destination
+        // does not identify the sink.
         let kafka_topic = match &location.destination {
             Destination::Topic(name) if is_kafka_sink => Some(name),
             _ => None,
@@ -402,7 +418,8 @@ impl Comparison<'_> {
         Some(ComparedTopic { sink, name: Arc::clone(name) })
     }
 
-    /// Scans the tables again to find the IDs and keys of the reported events, of which only the identity was kept.
+    /// Scans the tables again to find the IDs and keys of the reported events, of which only the
+    /// identity was kept.
     async fn resolve_event_ids(
         &mut self,
         on_progress: &mut dyn FnMut(&str, f64),
@@ -433,7 +450,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Adds the compared topics to the report, and a note for each topic or table that could not be fully verified.
+    /// Adds the compared topics to the report, and a note for each topic or table that could not be
+    /// fully verified.
     fn add_notes(&mut self) {
         let topics = self.partitions.topics().into_iter();
         self.report.topics = topics.map(|topic| topic.name.to_string()).collect();

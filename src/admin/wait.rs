@@ -1,9 +1,11 @@
 //! Waits until every event that was committed before a *cutoff* is delivered, for `pgoutbox wait`.
 //!
-//! The cutoff is the start of the command. The command polls the stored state and the slot, and never contacts the relay.
-//! An *obstacle* is a message that says what is not delivered yet. A problem that waiting cannot solve is a failure.
+//! The cutoff is the start of the command. The command polls the stored state and the slot, and
+//! never contacts the relay. An *obstacle* is a message that says what is not delivered yet. A
+//! problem that waiting cannot solve is a failure.
 //!
-//! After a timeout, [`diagnose`] checks the database and the sinks for the likely cause of the delay.
+//! After a timeout, [`diagnose`] checks the database and the sinks for the likely cause of the
+//! delay.
 
 mod diagnosis;
 mod parked_events;
@@ -36,7 +38,8 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes};
 
 const APPLICATION_NAME: &str = "pgoutbox wait";
-/// The minimum time between two checks. The duration of the last check is added, to limit the load on the database.
+/// The minimum time between two checks. The duration of the last check is added, to limit the load
+/// on the database.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The first check may take this long even if the command's timeout is shorter.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +58,8 @@ pub enum WaitOutcome {
 
 /// The events to wait for. Each backend has its own implementation.
 pub(super) trait AwaitedEvents {
-    /// Returns why some events are not delivered yet, or `None` if all are. Fails if waiting would not help.
+    /// Returns why some events are not delivered yet, or `None` if all are. Fails if waiting would
+    /// not help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure>;
 
     /// Returns the index, among the selected shards, of the one that the last obstacle refers to.
@@ -72,7 +76,8 @@ pub(super) trait AwaitedEvents {
 /// The events that PostgreSQL had committed at the cutoff.
 struct CommittedEvents {
     session: RenewedSession,
-    /// Each selected shard's configuration, and the search for its unprocessed rows from before the cutoff.
+    /// Each selected shard's configuration, and the search for its unprocessed rows from before
+    /// the cutoff.
     shards: Vec<(PostgresConfig, CommittedRows)>,
     lagging_shard: usize,
     parked: ParkedCheck,
@@ -80,13 +85,15 @@ struct CommittedEvents {
     paused_sinks: Vec<String>,
     /// The configured database role, which fixes name.
     role: String,
-    /// The schedule tables. This is emptied once the events that were due at the cutoff are in their outboxes.
+    /// The schedule tables. This is emptied once the events that were due at the cutoff are in
+    /// their outboxes.
     schedules: Vec<ScheduleTable>,
     /// The cutoff as a snapshot.
     cutoff_progress: Progress,
     /// The cutoff on the server's clock.
     cutoff_time: Timestamp,
-    /// The cutoff as a WAL position. It is `None` until a shard needs it, because polling must call no WAL function.
+    /// The cutoff as a WAL position. It is `None` until a shard needs it, because polling must
+    /// call no WAL function.
     wal_end: Option<Lsn>,
 }
 
@@ -111,7 +118,8 @@ pub async fn wait(config: &Config, timeout: Duration) -> Result<WaitOutcome, Fai
     }
 }
 
-/// Returns the failure for `count` undeliverable events. `first_id` and `reason` describe the oldest of them.
+/// Returns the failure for `count` undeliverable events. `first_id` and `reason` describe the
+/// oldest of them.
 pub(super) fn undeliverable(count: u64, first_id: &str, reason: Option<&str>) -> Failure {
     let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
     let events = counted(count, "parked or dead-lettered event");
@@ -172,7 +180,8 @@ impl CommittedEvents {
             role: settings.user.clone(),
             schedules: ScheduleTable::all(&config.source),
             cutoff_progress: progress,
-            // Only the server's current time is needed from this query, whether or not receipts are enabled.
+            // Only the server's current time is needed from this query, whether or not receipts are
+            // enabled.
             cutoff_time: current_receipt_horizon(&session).await?.time,
             wal_end: match config.source.mode {
                 SourceMode::Wal => Some(flushed_wal_end(&session).await?),
@@ -183,8 +192,9 @@ impl CommittedEvents {
         })
     }
 
-    /// Returns an obstacle while events that were due at the cutoff are still in a schedule table. Once all have moved
-    /// to their outboxes, it advances the cutoff to the present, so that the wait includes their new rows.
+    /// Returns an obstacle while events that were due at the cutoff are still in a schedule table.
+    /// Once all have moved to their outboxes, it advances the cutoff to the present, so that
+    /// the wait includes their new rows.
     async fn check_schedules(&mut self) -> Result<Option<String>, Failure> {
         let session = self.session.get().await?;
         // All shards have the same tables.
@@ -193,7 +203,8 @@ impl CommittedEvents {
             if table.has_due(session, self.cutoff_time).await.is_ok_and(|has_due| !has_due) {
                 continue;
             }
-            // Events are still due, or the query has failed. The table's status says whether an error keeps them from being moved.
+            // Events are still due, or the query has failed. The table's status says whether an
+            // error keeps them from being moved.
             let status = table.status(session, source).await?;
             return match status.error() {
                 Some((cause, Some(fix))) => Err(Failure::fixable(cause).fix(fix)),
@@ -241,7 +252,8 @@ impl CommittedEvents {
                 self.wal_end = Some(flushed_wal_end(session).await?);
             }
 
-            // A configured table that is missing may have been renamed, and may still have unprocessed rows.
+            // A configured table that is missing may have been renamed, and may still have
+            // unprocessed rows.
             let missing_table = view.catalog.require_named(source).err().map(|it| it.to_string());
             // A lost slot is normally a failure. It is worth waiting, though, if the relay is
             // configured to replace an invalidated slot itself, and no table prevents that. The
@@ -255,7 +267,8 @@ impl CommittedEvents {
                 let unsettled = check_settled(session, &view, rows, self.wal_end, &self.role)
                     .await?
                     .or(missing_table);
-                // A slot delivers the rows of a renamed table, so its position already accounts for them.
+                // A slot delivers the rows of a renamed table, so its position already accounts for
+                // them.
                 if unsettled.is_none() && view.state.checkpoint.source == Source::Tables {
                     renamed_tables::check(session, source, &view).await?
                 } else {
@@ -267,11 +280,12 @@ impl CommittedEvents {
                 self.lagging_shard = index;
             }
 
-            // Read the parked events after the progress. The progress covers an event only once it is delivered or
-            // parked, so this order cannot miss one.
+            // Read the parked events after the progress. The progress covers an event only once it
+            // is delivered or parked, so this order cannot miss one.
             let slot = &view.stored.row.slot;
-            // Only the parked events from before the cutoff matter: those of the transactions below the cutoff snapshot's `xmax`. If it is
-            // unknown when some events were written, the current snapshot is used instead, so that none of them is overlooked.
+            // Only the parked events from before the cutoff matter: those of the transactions below
+            // the cutoff snapshot's `xmax`. If it is unknown when some events were
+            // written, the current snapshot is used instead, so that none of them is overlooked.
             let xmax = if has_undated_events(&view) {
                 Progress::now(session).await?.snapshot.xmax
             } else {
@@ -285,7 +299,8 @@ impl CommittedEvents {
                 obstacle = obstacle.or(parked_obstacle);
             }
 
-            // Fail if the audit has found a problem, provided that the current database role may read its findings.
+            // Fail if the audit has found a problem, provided that the current database role may
+            // read its findings.
             let connected_role = None;
             if obstacle.is_none() && ReceiptAccess::read(session, connected_role).await?.may_read()
             {
@@ -322,7 +337,8 @@ impl AwaitedEvents for CommittedEvents {
     }
 }
 
-/// Returns why one relay has not settled everything that was committed before the cutoff, or `None` if it has.
+/// Returns why one relay has not settled everything that was committed before the cutoff, or `None`
+/// if it has.
 async fn check_settled(
     session: &SqlSession,
     view: &RelayView,
@@ -340,7 +356,8 @@ async fn check_settled(
         return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
     }
 
-    // Check the slot's position, because the tables show neither logical messages nor rows that were deleted.
+    // Check the slot's position, because the tables show neither logical messages nor rows that
+    // were deleted.
     if is_streaming
         && let Some(slot_info) = slot_info
         && let Some(end) = wal_end
@@ -358,11 +375,13 @@ async fn check_settled(
         }
     }
 
-    // The slot's position says nothing about rows that the relay reads directly from a table. Those rows are checked in three cases:
+    // The slot's position says nothing about rows that the relay reads directly from a table. Those
+    // rows are checked in three cases:
     // - The relay polls, and so reads all tables that way.
     // - The table is pinned, and waits for a backfill.
-    // - The table's last backfill may have to be repeated. That is necessary if the slot sends an older event of a backfilled key
-    //   afterwards, because consumers must get the key's newest event last.
+    // - The table's last backfill may have to be repeated. That is necessary if the slot sends an
+    //   older event of a backfilled key afterwards, because consumers must get the key's newest
+    //   event last.
     let is_read_from_table = |oid| {
         !is_streaming
             || state.pin_of(oid).is_some()
@@ -389,8 +408,9 @@ async fn check_settled(
     Ok(None)
 }
 
-/// Returns whether the relay polls a table that has neither a transaction ID column nor a creation time. Its parked events
-/// are dated only by their rows' last update, so any of them may precede the cutoff.
+/// Returns whether the relay polls a table that has neither a transaction ID column nor a creation
+/// time. Its parked events are dated only by their rows' last update, so any of them may precede
+/// the cutoff.
 fn has_undated_events(RelayView { state, catalog, .. }: &RelayView) -> bool {
     state.checkpoint.source == Source::Tables
         && catalog
@@ -399,8 +419,8 @@ fn has_undated_events(RelayView { state, catalog, .. }: &RelayView) -> bool {
             .any(|it| it.xid_column.is_none() && it.created_at_sql().is_none())
 }
 
-/// Returns the current end of the WAL, and makes the server flush up to there, because a slot reads only flushed WAL.
-/// Committing a transaction that has an ID causes that flush.
+/// Returns the current end of the WAL, and makes the server flush up to there, because a slot reads
+/// only flushed WAL. Committing a transaction that has an ID causes that flush.
 async fn flushed_wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let end = functions::wal_end(session).await?;
     session.batch("flushing the WAL", "SELECT pg_current_xact_id()").await?;

@@ -1,14 +1,15 @@
-//! Finds the rows that the relay will not read, because their partition or bucket does not follow the configuration.
-//! The audit runs in the relay's background, for `pgoutbox audit`, and before retention deletes rows.
+//! Finds the rows that the relay will not read, because their partition or bucket does not follow
+//! the configuration. The audit runs in the relay's background, for `pgoutbox audit`, and before
+//! retention deletes rows.
 //!
 //! A stray row is *unread* unless it is recorded as settled.
 //!
 //! The audit lists the table, examines
 //! every bucket whose head is misplaced, and stores those with unread rows in the state of shard 0.
 //!
-//! A [`GroupConnection`] gives access to the outbox and to the stored state of the relay's consumer group.
-//! [`rows`] finds the unread rows of one bucket. Its [`settle`] records that an operator has resent such rows or accepted their loss, so
-//! that later audits ignore them.
+//! A [`GroupConnection`] gives access to the outbox and to the stored state of the relay's consumer
+//! group. [`rows`] finds the unread rows of one bucket. Its [`settle`] records that an operator has
+//! resent such rows or accepted their loss, so that later audits ignore them.
 
 mod rows;
 
@@ -33,21 +34,25 @@ use crate::primitives::timestamp::Timestamp;
 
 const MIN_AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
-/// Within those limits, the wait after a background audit is this many times as long as the audit took.
+/// Within those limits, the wait after a background audit is this many times as long as the audit
+/// took.
 const INTERVAL_PER_AUDIT_TIME: u32 = 10;
-/// How often a background audit also lists old rows. That is expensive, because it reads across all tombstones.
+/// How often a background audit also lists old rows. That is expensive, because it reads across all
+/// tombstones.
 const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The listing of recent rows starts this long before the previous audit began, so that it also covers late inserts.
+/// The listing of recent rows starts this long before the previous audit began, so that it also
+/// covers late inserts.
 const OVERLAP_MICROS: i64 = 300_000_000;
-/// The maximum number of buckets that an audit stores. A background audit stops once it has found as many.
+/// The maximum number of buckets that an audit stores. A background audit stops once it has found
+/// as many.
 const MAX_STORED_BUCKETS: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditMode {
     /// Finds every unread row.
     Complete,
-    /// Limits the load on the cluster: it stops at a bucket's first unread rows, and after each page of a listing it
-    /// sleeps for as long as that page took.
+    /// Limits the load on the cluster: it stops at a bucket's first unread rows, and after each
+    /// page of a listing it sleeps for as long as that page took.
     Background,
 }
 
@@ -59,7 +64,8 @@ struct Audit<'a> {
     found: BTreeMap<StrayBucket, UnreadRows>,
 }
 
-/// Runs background audits periodically, and warns when unread rows appear. On any shard but the first, it does nothing.
+/// Runs background audits periodically, and warns when unread rows appear. On any shard but the
+/// first, it does nothing.
 pub async fn run_periodically(connected: &GroupConnection) -> Infallible {
     let mut interval = MIN_AUDIT_INTERVAL;
     let mut had_unread = false;
@@ -87,7 +93,8 @@ pub async fn run_periodically(connected: &GroupConnection) -> Infallible {
     }
 }
 
-/// Runs one audit, and returns the unread rows by bucket. It also stores the buckets, for the monitors and the next audit.
+/// Runs one audit, and returns the unread rows by bucket. It also stores the buckets, for the
+/// monitors and the next audit.
 pub async fn run(
     connected: &GroupConnection,
     mode: AuditMode,
@@ -95,9 +102,10 @@ pub async fn run(
     let config = &connected.outbox.config;
     let began = Timestamp::now();
 
-    // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is when the last full
-    // listing began. `scope` describes the configured partition count, bucket names and topics. These decide which rows are misplaced,
-    // so a change requires a new full listing.
+    // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is
+    // when the last full listing began. `scope` describes the configured partition count,
+    // bucket names and topics. These decide which rows are misplaced, so a change requires a
+    // new full listing.
     let previous = connected.last_audit_result().await?;
     let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
     let mut updated = previous.clone().unwrap_or_default();
@@ -112,14 +120,15 @@ pub async fn run(
         audit.examine(bucket.clone()).await?;
     }
 
-    // List the recent offsets separately. A *full* listing, which covers all offsets, returns only each bucket's oldest row, so it
-    // would miss a new row that was wrongly written to an old bucket.
+    // List the recent offsets separately. A *full* listing, which covers all offsets, returns only
+    // each bucket's oldest row, so it would miss a new row that was wrongly written to an old
+    // bucket.
     let recent =
         Timestamp::from_micros(updated.checked_at.unwrap_or(began).as_micros() - OVERLAP_MICROS);
     audit.list_after(Offset::before(recent)).await?;
     if connected.outbox.offset_order == OffsetOrder::Uuid {
-        // A `uuid` column can also hold UUIDs that are not time-based, which the relay never reads. Those of higher versions sort
-        // after `Offset::MAX`, the highest time-based UUID.
+        // A `uuid` column can also hold UUIDs that are not time-based, which the relay never reads.
+        // Those of higher versions sort after `Offset::MAX`, the highest time-based UUID.
         audit.list_after(Offset::MAX).await?;
     }
     let is_full = mode == AuditMode::Complete
@@ -147,8 +156,8 @@ pub async fn run(
     Ok(audit.found)
 }
 
-/// Counts the unread rows of buckets that retention is about to delete. It also stores the buckets that have some, because
-/// a later audit would miss those whose head is not misplaced.
+/// Counts the unread rows of buckets that retention is about to delete. It also stores the buckets
+/// that have some, because a later audit would miss those whose head is not misplaced.
 pub async fn count_unread(
     connected: &GroupConnection,
     buckets: BTreeSet<StrayBucket>,
@@ -178,7 +187,8 @@ impl<'a> Audit<'a> {
         })
     }
 
-    /// Lists the buckets that have a row after this offset, and examines each one whose head is misplaced.
+    /// Lists the buckets that have a row after this offset, and examines each one whose head is
+    /// misplaced.
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
         let outbox = &self.connected.outbox;
         let is_background = self.mode == AuditMode::Background;
@@ -219,7 +229,8 @@ impl<'a> Audit<'a> {
     }
 }
 
-/// Returns whether the row belongs to a configured topic, but is not where the relay would look for it.
+/// Returns whether the row belongs to a configured topic, but is not where the relay would look for
+/// it.
 fn is_stray(config: &CassandraConfig, head: &BucketHead) -> bool {
     if !config.topics.contains(&head.topic) {
         return false;

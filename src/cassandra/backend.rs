@@ -1,6 +1,8 @@
-//! Implements the relay's [`Backend`] for Cassandra: it takes the shard's lease, or stands by, and starts a session.
+//! Implements the relay's [`Backend`] for Cassandra: it takes the shard's lease, or stands by, and
+//! starts a session.
 //!
-//! The *locks* are the rows of the lock table that keep consumers other than pgoutbox away from the shard's partitions.
+//! The *locks* are the rows of the lock table that keep consumers other than pgoutbox away from the
+//! shard's partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,8 +112,9 @@ impl Backend for Cassandra {
         })))
     }
 
-    /// Stores the final progress, and returns `failure` unchanged. The second value would name a failure that the next session is
-    /// likely to meet at the same position. This backend detects no such failures, so it is always `None`.
+    /// Stores the final progress, and returns `failure` unchanged. The second value would name a
+    /// failure that the next session is likely to meet at the same position. This backend
+    /// detects no such failures, so it is always `None`.
     async fn close_failed_source(
         &mut self,
         _: &Config,
@@ -142,7 +145,8 @@ impl Cassandra {
         loop {
             // `own_state` is this shard's partition of the state table.
             let row = connected.read_lease(&connected.own_state()).await?;
-            // The lease can be taken if it is released or expired, or if it still belongs to this process.
+            // The lease can be taken if it is released or expired, or if it still belongs to this
+            // process.
             let is_own = row.owner == *LAST_OWNER.lock();
             if self.expiry.is_free(&row) || is_own {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
@@ -162,8 +166,9 @@ impl Cassandra {
         }
     }
 
-    /// Registers new topics, takes the locks, and adapts the progress and the parked events to the configuration.
-    /// Returns the store, the new progress, and where the group began to read each configured topic.
+    /// Registers new topics, takes the locks, and adapts the progress and the parked events to the
+    /// configuration. Returns the store, the new progress, and where the group began to read
+    /// each configured topic.
     async fn prepare(
         &self,
         connected: &GroupConnection,
@@ -193,19 +198,23 @@ impl Cassandra {
 
         self.adapt_progress(&starts, &mut progress);
         let mut store = ParkedStore::open(lease, &self.config.event_table).await?;
-        // `position` is the number of the first unsettled page of rows. Remove the parked events from that page on, because their rows
-        // will be read again. The session then numbers its pages from above those of the remaining parked events.
+        // `position` is the number of the first unsettled page of rows. Remove the parked events
+        // from that page on, because their rows will be read again. The session then
+        // numbers its pages from above those of the remaining parked events.
         progress.position =
             store.remove_unsettled_from(progress.position, &self.config.topics).await?;
-        // The routes may have changed since the events were parked, so update their stored sinks, destinations and keys.
+        // The routes may have changed since the events were parked, so update their stored sinks,
+        // destinations and keys.
         store.reroute(context.config).await?;
         Ok((store, progress, starts))
     }
 
-    /// Adds new topics to `progress`, and applies the configured sweeps. If the layout has changed, it schedules a sweep of everything that was read under the old one.
+    /// Adds new topics to `progress`, and applies the configured sweeps. If the layout has changed,
+    /// it schedules a sweep of everything that was read under the old one.
     fn adapt_progress(&self, starts: &BTreeMap<String, TopicStart>, progress: &mut Progress) {
         let layout = self.config.layout();
-        // Each minute is swept several times, once after each delay in the setting `sweeps`. `in_future` adds a delay to the current time.
+        // Each minute is swept several times, once after each delay in the setting `sweeps`.
+        // `in_future` adds a delay to the current time.
         let sweep_due_times: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
             let topic = progress

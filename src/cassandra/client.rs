@@ -1,10 +1,15 @@
-//! Runs CQL statements for the whole Cassandra backend, and converts the driver's errors to [`Failure`]s.
+//! Runs CQL statements for the whole Cassandra backend, and converts the driver's errors to
+//! [`Failure`]s.
 //!
-//! The client never retries a statement or lowers its consistency. Its methods take a `table` only to name it in errors.
+//! The client never retries a statement or lowers its consistency. Its methods take a `table` only
+//! to name it in errors.
 //!
-//! - `value` has the data types: a [`Param`] is a bound value, [`Cells`] are the values of one row, and [`Rows`] is a whole result.
-//! - `error` classifies the driver's errors. Its [`ReadSplitter`] tells a caller whether to repeat a failed read in smaller parts.
-//! - `connect` opens the driver's session, and `renewal` replaces that session when a TLS file changes.
+//! - `value` has the data types: a [`Param`] is a bound value, [`Cells`] are the values of one row,
+//!   and [`Rows`] is a whole result.
+//! - `error` classifies the driver's errors. Its [`ReadSplitter`] tells a caller whether to repeat
+//!   a failed read in smaller parts.
+//! - `connect` opens the driver's session, and `renewal` replaces that session when a TLS file
+//!   changes.
 
 mod value;
 mod error;
@@ -91,7 +96,8 @@ impl Client {
         Rows::from_result(result)
     }
 
-    /// Runs statements concurrently, and returns their results in order. Fails as soon as one of them fails.
+    /// Runs statements concurrently, and returns their results in order. Fails as soon as one of
+    /// them fails.
     pub async fn run_all(
         &self,
         table: &TableName,
@@ -106,8 +112,8 @@ impl Client {
         Ok(results)
     }
 
-    /// Runs statements concurrently, and returns the success or failure of each, in order. After a failure, later
-    /// statements may not be run, and then have no result.
+    /// Runs statements concurrently, and returns the success or failure of each, in order. After a
+    /// failure, later statements may not be run, and then have no result.
     pub async fn run_each(
         &self,
         table: &TableName,
@@ -153,7 +159,8 @@ impl Client {
         result.map(drop).map_err(|error| self.failure(table, statement, None, &error))
     }
 
-    /// Classifies a statement's error. `consistency` is the level that the caller chose, or `None` for batches and DDL.
+    /// Classifies a statement's error. `consistency` is the level that the caller chose, or `None`
+    /// for batches and DDL.
     fn failure(
         &self,
         table: &TableName,

@@ -1,14 +1,17 @@
-//! Remembers the message keys for which an old row was sent, because it arrived late or an operator resent it.
+//! Remembers the message keys for which an old row was sent, because it arrived late or an operator
+//! resent it.
 //!
-//! The later rows of such a key are its *followers*. They must be sent again after the old row, or a compacted topic would
-//! keep the old value. Sweeps and resends therefore add the old row's key to a [`Followers`] set, and look up each later row in it.
+//! The later rows of such a key are its *followers*. They must be sent again after the old row, or
+//! a compacted topic would keep the old value. Sweeps and resends therefore add the old row's key
+//! to a [`Followers`] set, and look up each later row in it.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
-/// The maximum number of keys in the hash set. Further keys go into a Bloom filter, which bounds the memory.
+/// The maximum number of keys in the hash set. Further keys go into a Bloom filter, which bounds
+/// the memory.
 const MAX_EXACT_KEYS: usize = 200_000;
 /// The size of the Bloom filter. With 5 million keys in it, its false positive rate is 0.5%.
 const FILTER_BYTES: usize = 8 << 20;
@@ -16,7 +19,8 @@ const FILTER_BYTES: usize = 8 << 20;
 const FILTER_HASHES: u64 = 4;
 const EXACT_HASH_SEED: u64 = 0;
 
-/// The set of keys whose followers must be sent. It can have false positives, which only cause duplicates.
+/// The set of keys whose followers must be sent. It can have false positives, which only cause
+/// duplicates.
 #[derive(Debug, Default)]
 pub struct Followers {
     /// The hashes of the first [`MAX_EXACT_KEYS`] keys.

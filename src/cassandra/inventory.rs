@@ -1,4 +1,5 @@
-//! Records in which minutes the configured topics and partitions have rows, so that a scan can skip the empty minutes.
+//! Records in which minutes the configured topics and partitions have rows, so that a scan can skip
+//! the empty minutes.
 //!
 //! An inventory is the result of a listing. This module does no I/O.
 
@@ -11,15 +12,16 @@ use tokio::time::Instant;
 pub struct Inventory {
     /// When the listing began.
     pub listed_at: Instant,
-    /// The first minute to which the application could still be writing when the listing began. The listing may lack rows of this
-    /// minute and of later ones, so they are never skipped.
+    /// The first minute to which the application could still be writing when the listing began.
+    /// The listing may lack rows of this minute and of later ones, so they are never skipped.
     pub complete_before: i64,
     /// The minutes in which the listing found rows, by topic.
     pub minutes: BTreeMap<String, BTreeSet<i64>>,
 }
 
 impl Inventory {
-    /// Returns the minutes of `period` that may have rows, in ascending order. The range must not be empty.
+    /// Returns the minutes of `period` that may have rows, in ascending order. The range must not
+    /// be empty.
     pub fn candidates(&self, topic: &str, period: Range<i64>) -> impl Iterator<Item = i64> {
         let first_unknown = self.complete_before.clamp(period.start, period.end);
         let listed = self
@@ -37,7 +39,8 @@ mod tests {
 
     #[test]
     fn minutes_after_the_listing_are_never_skipped() {
-        // The listing found rows of topic "t" in minutes 1, 5 and 11. From minute 10 on, every minute is a candidate in every topic.
+        // The listing found rows of topic "t" in minutes 1, 5 and 11. From minute 10 on, every
+        // minute is a candidate in every topic.
         let minutes = [("t".to_owned(), [1, 5, 11].into())].into();
         let inventory = Inventory { listed_at: Instant::now(), complete_before: 10, minutes };
         let candidates = |topic, period| inventory.candidates(topic, period).collect::<Vec<_>>();

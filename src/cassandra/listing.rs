@@ -1,10 +1,12 @@
-//! Finds out which buckets exist, without assuming that they follow the configuration. The preflight checks, the audit
-//! and scans use this.
+//! Finds out which buckets exist, without assuming that they follow the configuration. The
+//! preflight checks, the audit and scans use this.
 //!
-//! A bucket's *token* is Cassandra's hash of its partition key. A range of tokens or of offsets excludes its start and includes its end.
+//! A bucket's *token* is Cassandra's hash of its partition key. A range of tokens or of offsets
+//! excludes its start and includes its end.
 //!
-//! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` reads across them. So a query that fails is
-//! split by token, and then by offset, because a single bucket can have more tombstones than that.
+//! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` reads across them. So
+//! a query that fails is split by token, and then by offset, because a single bucket can have more
+//! tombstones than that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,11 +24,13 @@ use crate::config::Buckets;
 use crate::primitives::failure::Failure;
 
 pub const ALL_OFFSETS: (Offset, Offset) = (Offset::MIN, Offset::MAX);
-/// The whole token ring. Excluding its start loses nothing, because Murmur3 never assigns the lowest token.
+/// The whole token ring. Excluding its start loses nothing, because Murmur3 never assigns the
+/// lowest token.
 const ALL_TOKENS: (i64, i64) = (i64::MIN, i64::MAX);
 /// The number of parts into which a token range is split.
 const TOKEN_PARTS: u64 = 16;
-/// A token range that is narrower than this, 1/2048 of the ring, has so few buckets that it is split by offset instead.
+/// A token range that is narrower than this, 1/2048 of the ring, has so few buckets that it is
+/// split by offset instead.
 const MIN_TOKENS_TO_SPLIT: u64 = 1 << 53;
 
 /// A sample ends once it has this many buckets, or after `SAMPLE_TIME`.
@@ -43,7 +47,8 @@ pub struct BucketHead {
     pub offset: Option<Offset>,
 }
 
-/// Lists every bucket that has a row in a range of offsets. It may repeat a bucket, or include one without such a row.
+/// Lists every bucket that has a row in a range of offsets. It may repeat a bucket, or include one
+/// without such a row.
 pub struct Listing<'a> {
     outbox: &'a Outbox,
     consistency: Consistency,
@@ -51,13 +56,16 @@ pub struct Listing<'a> {
     regions: Vec<Region>,
     /// The open query for that region, once it has started.
     pages: Option<Pager<'a>>,
-    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, because repeated ones mean an outage.
+    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, because
+    /// repeated ones mean an outage.
     splitter: ReadSplitter,
-    /// Whether queries may use `ALLOW FILTERING`, which a range of offsets requires. A server guardrail can forbid it.
+    /// Whether queries may use `ALLOW FILTERING`, which a range of offsets requires. A server
+    /// guardrail can forbid it.
     may_filter: bool,
 }
 
-/// The part of the table that one query lists. A range that starts at the minimum or ends at the maximum is unbounded there.
+/// The part of the table that one query lists. A range that starts at the minimum or ends at the
+/// maximum is unbounded there.
 #[derive(Clone, Copy)]
 struct Region {
     tokens: (i64, i64),
@@ -78,8 +86,9 @@ pub async fn sample(outbox: &Outbox) -> Result<Vec<BucketHead>, Failure> {
     Ok(heads)
 }
 
-/// Returns the minutes in which each configured topic has rows. The result is cached in `outbox`. The table is listed again
-/// if the cached listing began before `since`, and `None` accepts a listing of any age.
+/// Returns the minutes in which each configured topic has rows. The result is cached in `outbox`.
+/// The table is listed again if the cached listing began before `since`, and `None` accepts a
+/// listing of any age.
 pub async fn inventory(
     outbox: Arc<Outbox>,
     since: Option<Instant>,
@@ -93,7 +102,8 @@ pub async fn inventory(
     }
 
     let listed_at = Instant::now();
-    // The application may write a row up to `delay` after the row's time, so this minute and later ones can still receive rows.
+    // The application may write a row up to `delay` after the row's time, so this minute and later
+    // ones can still receive rows.
     let complete_before = minute_of(ago(config.delay));
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
     let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
@@ -133,7 +143,8 @@ impl<'a> Listing<'a> {
         let pages = self.pages.get_or_insert_with(|| {
             outbox.client.pages(&outbox.name, region.query(outbox), self.consistency)
         });
-        // A page of rows is returned at once. Otherwise the current region leaves the stack, and `replacements` take its place.
+        // A page of rows is returned at once. Otherwise the current region leaves the stack, and
+        // `replacements` take its place.
         let replacements = match pages.next().await {
             Ok(Some(rows)) => {
                 // A successful read resets the count of timeouts.
@@ -142,8 +153,10 @@ impl<'a> Listing<'a> {
             }
             Ok(None) => Vec::new(),
             Err(failure) if is_invalid_statement(&failure) && region.offsets != ALL_OFFSETS => {
-                // The server forbids `ALLOW FILTERING`, so list this token range again without limiting the offsets. That also covers
-                // any other regions with the same tokens, which an earlier split by offset has left on the stack, so they are removed.
+                // The server forbids `ALLOW FILTERING`, so list this token range again without
+                // limiting the offsets. That also covers any other regions with the
+                // same tokens, which an earlier split by offset has left on the stack, so they are
+                // removed.
                 self.may_filter = false;
                 self.regions.dedup_by_key(|it| it.tokens);
                 vec![Region { offsets: ALL_OFFSETS, ..region }]
@@ -164,11 +177,13 @@ impl<'a> Listing<'a> {
         Ok(Some(Vec::new()))
     }
 
-    /// Splits a region by token if it is wide enough, and otherwise by offset. Returns it whole if neither is possible.
+    /// Splits a region by token if it is wide enough, and otherwise by offset. Returns it whole if
+    /// neither is possible.
     async fn split(&self, Region { tokens, offsets }: Region) -> Result<Vec<Region>, Failure> {
         let (start_token, end_token) = tokens;
         let width = end_token.abs_diff(start_token);
-        // Without `ALLOW FILTERING`, a split by offset is impossible, so keep splitting by token while each part gets at least one token.
+        // Without `ALLOW FILTERING`, a split by offset is impossible, so keep splitting by token
+        // while each part gets at least one token.
         let min_width = if self.may_filter { MIN_TOKENS_TO_SPLIT } else { TOKEN_PARTS };
         if width >= min_width && self.has_integer_tokens().await? {
             let points = (1..TOKEN_PARTS)
@@ -185,7 +200,8 @@ impl<'a> Listing<'a> {
         Ok(split_range(offsets, points).map(|offsets| Region { tokens, offsets }).collect())
     }
 
-    /// Returns whether the cluster uses the Murmur3 partitioner, whose tokens are the 64-bit integers that a split by token assumes.
+    /// Returns whether the cluster uses the Murmur3 partitioner, whose tokens are the 64-bit
+    /// integers that a split by token assumes.
     async fn has_integer_tokens(&self) -> Result<bool, Failure> {
         let query = Query::new("SELECT partitioner FROM system.local", []);
         let rows =
@@ -198,7 +214,8 @@ impl<'a> Listing<'a> {
 }
 
 impl Region {
-    /// Builds the query for the topic, partition, bucket name and offset of each bucket's first row in this region.
+    /// Builds the query for the topic, partition, bucket name and offset of each bucket's first row
+    /// in this region.
     fn query(self, outbox: &Outbox) -> Query {
         let names = &outbox.config.columns;
         let Self { tokens, offsets: (after, until) } = self;
@@ -209,7 +226,8 @@ impl Region {
         let token = &outbox.token;
         let (start_token, end_token) = tokens;
 
-        // Each bound that restricts the region is a condition with its value. `convert` turns an offset into its stored UUID.
+        // Each bound that restricts the region is a condition with its value. `convert` turns an
+        // offset into its stored UUID.
         let bounds = [
             (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(start_token))),
             (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), end_token.into())),
@@ -238,7 +256,8 @@ fn split_range<T: Copy>((start, end): (T, T), points: Vec<T>) -> impl Iterator<I
     starts.zip(ends)
 }
 
-/// Decodes a row of [`Region::query`], whose columns are 0 the topic, 1 the partition, 2 the bucket and 3 the offset.
+/// Decodes a row of [`Region::query`], whose columns are 0 the topic, 1 the partition, 2 the bucket
+/// and 3 the offset.
 fn decode_head(outbox: &Outbox, row: &Cells) -> Option<BucketHead> {
     let bucket =
         String::from_utf8_lossy(&outbox::cell_text(row, 2, outbox.bucket_kind)?).into_owned();

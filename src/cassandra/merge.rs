@@ -1,7 +1,7 @@
 //! Reads several buckets at once and merges their rows in offset order, for scans and the audit.
 //!
-//! The `LIMIT` of the statements adapts to the size of the rows. If a read fails, for example because of too many
-//! tombstones, its range is split into smaller parts and never skipped.
+//! The `LIMIT` of the statements adapts to the size of the rows. If a read fails, for example
+//! because of too many tombstones, its range is split into smaller parts and never skipped.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,8 +16,9 @@ use crate::primitives::failure::Failure;
 const INITIAL_ROW_LIMIT: usize = 8;
 /// The most bytes that one call of [`MergeReader::next`] aims to read by default.
 const PAGE_BYTES: usize = 4 << 20;
-/// Slows the growth of the row limit. A result is *full* if it has as many rows as the limit allows, and each full result raises the
-/// limit by `limit / GROWTH_DIVISOR`. Caution is needed because Cassandra cannot limit a result by bytes, and later rows may be larger.
+/// Slows the growth of the row limit. A result is *full* if it has as many rows as the limit
+/// allows, and each full result raises the limit by `limit / GROWTH_DIVISOR`. Caution is needed
+/// because Cassandra cannot limit a result by bytes, and later rows may be larger.
 const GROWTH_DIVISOR: usize = 32;
 
 /// The rows of a bucket after one offset and up to another.
@@ -35,15 +36,19 @@ pub struct MergeReader {
     /// Whether to read whole rows or only their offsets.
     pub projection: Projection,
     pub consistency: Consistency,
-    /// How many rows one call of `next` reads across all buckets. It may always read one row per bucket.
+    /// How many rows one call of `next` reads across all buckets. It may always read one row per
+    /// bucket.
     pub max_rows: usize,
-    /// How many bytes one call of `next` aims to stay below, judging by the sizes of the previous rows.
+    /// How many bytes one call of `next` aims to stay below, judging by the sizes of the previous
+    /// rows.
     pub max_bytes: usize,
     /// The `LIMIT` for the next statements.
     row_limit: usize,
-    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, and is reset after a success.
+    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, and is reset
+    /// after a success.
     splitter: ReadSplitter,
-    /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the splitting of a range.
+    /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the
+    /// splitting of a range.
     likely_minute: Option<i64>,
     buffers: Vec<BucketBuffer>,
 }
@@ -56,7 +61,8 @@ struct BucketBuffer {
     rows: VecDeque<Row>,
     /// The offset up to which the bucket has been read.
     read_to: Offset,
-    /// The end offsets of the unread parts of the range, in descending order. There are several only after a split.
+    /// The end offsets of the unread parts of the range, in descending order. There are several
+    /// only after a split.
     part_ends: Vec<Offset>,
 }
 
@@ -69,7 +75,8 @@ impl MergeReader {
             projection,
             consistency: outbox.consistency,
             max_rows: outbox.config.page_size.min(limits.window_events),
-            // One call fills at most a quarter of the window, so that the rows of several calls can be in flight.
+            // One call fills at most a quarter of the window, so that the rows of several calls can
+            // be in flight.
             max_bytes: PAGE_BYTES.min(limits.window_bytes / 4),
             row_limit: INITIAL_ROW_LIMIT,
             splitter: ReadSplitter::default(),
@@ -94,8 +101,9 @@ impl MergeReader {
         self.likely_minute = likely_minute;
     }
 
-    /// Returns the next rows, possibly none, and the offset up to which all rows have now been returned. That offset is
-    /// `None` once all ranges are exhausted. After a failure, the call can be repeated.
+    /// Returns the next rows, possibly none, and the offset up to which all rows have now been
+    /// returned. That offset is `None` once all ranges are exhausted. After a failure, the call
+    /// can be repeated.
     pub async fn next(&mut self) -> Result<(Vec<Row>, Option<Offset>), Failure> {
         self.refill().await?;
 
@@ -112,7 +120,8 @@ impl MergeReader {
         Ok((rows, complete_to))
     }
 
-    /// Reads more rows for each unfinished bucket whose buffer is at most half full, and adapts the row limit.
+    /// Reads more rows for each unfinished bucket whose buffer is at most half full, and adapts the
+    /// row limit.
     async fn refill(&mut self) -> Result<(), Failure> {
         let outbox = &self.outbox;
         let bucket_count = self.buffers.len().max(1);
@@ -158,7 +167,8 @@ impl MergeReader {
             }
         }
 
-        // After a failure, ask for fewer rows. The failure is returned unless every failed range can be split.
+        // After a failure, ask for fewer rows. The failure is returned unless every failed range
+        // can be split.
         if let Some(failure) = failure {
             self.row_limit = limit / 4;
             let is_split = self.splitter.may_split(&failure)
@@ -166,8 +176,9 @@ impl MergeReader {
             return if is_split { Ok(()) } else { Err(failure) };
         }
 
-        // Raise the limit only if a result was full. Offsets have a fixed size, so their limit can safely quadruple. For whole rows,
-        // the increase is capped at the current limit, and one more row is added so that even a small limit grows.
+        // Raise the limit only if a result was full. Offsets have a fixed size, so their limit can
+        // safely quadruple. For whole rows, the increase is capped at the current limit,
+        // and one more row is added so that even a small limit grows.
         let grown = match self.projection {
             _ if full_results == 0 => limit,
             Projection::Offsets => 4 * limit,
@@ -181,12 +192,14 @@ impl MergeReader {
 }
 
 impl BucketBuffer {
-    /// Returns the exclusive start and the inclusive end of the next part to read, or `None` once the bucket is read.
+    /// Returns the exclusive start and the inclusive end of the next part to read, or `None` once
+    /// the bucket is read.
     fn next_range(&self) -> Option<(Offset, Offset)> {
         Some((self.read_to, *self.part_ends.last()?))
     }
 
-    /// Buffers the result of reading the next part. Fewer than `limit` rows mean that the part is complete.
+    /// Buffers the result of reading the next part. Fewer than `limit` rows mean that the part is
+    /// complete.
     fn append(&mut self, outbox: &Outbox, rows: Vec<Cells>, limit: usize) -> Result<(), Failure> {
         let is_complete = rows.len() < limit;
         for cells in rows {

@@ -1,6 +1,7 @@
 //! Measures the lag of a Cassandra relay, for the service's status and metrics.
 //!
-//! The lag is the age of the oldest of the topics' stored cursors, minus the configured `delay` by which the relay deliberately stays behind.
+//! The lag is the age of the oldest of the topics' stored cursors, minus the configured `delay` by
+//! which the relay deliberately stays behind.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::LagReport;
 
-/// Calls `publish` with a report every `interval`, and never returns. After a failure, it repeats the last values with the error.
+/// Calls `publish` with a report every `interval`, and never returns. After a failure, it repeats
+/// the last values with the error.
 pub async fn run(config: CassandraConfig, interval: Duration, publish: impl Fn(LagReport) + Sync) {
     let mut latest = LagReport::default();
     loop {
@@ -25,7 +27,8 @@ pub async fn run(config: CassandraConfig, interval: Duration, publish: impl Fn(L
     }
 }
 
-/// Connects, and then reports the lag until a query fails. It keeps the last successful report in `latest`.
+/// Connects, and then reports the lag until a query fails. It keeps the last successful report in
+/// `latest`.
 async fn report_until_failure(
     cassandra: &CassandraConfig,
     interval: Duration,
@@ -34,8 +37,9 @@ async fn report_until_failure(
 ) -> Result<Infallible, Failure> {
     let connected = GroupConnection::open(cassandra).await?;
     loop {
-        // `own_state` is this shard's partition of the state table, whose lease row also stores the progress. For a topic without
-        // progress, the cursor is the starting point that is registered for the group.
+        // `own_state` is this shard's partition of the state table, whose lease row also stores the
+        // progress. For a topic without progress, the cursor is the starting point that is
+        // registered for the group.
         let lease_row = connected.read_lease(&connected.own_state()).await?;
         let cursor = |topic: &String| match lease_row.progress.topics.get(topic) {
             Some(progress) => Some(progress.cursor),
@@ -44,7 +48,8 @@ async fn report_until_failure(
         let oldest = cassandra.topics.iter().filter_map(cursor).min();
         let lag_seconds = oldest.map(|cursor| ago(cassandra.delay).seconds_since(cursor.time()));
 
-        // `unread` summarizes the undelivered stray rows that the last audit has found. `looked_at` is the time of this sample.
+        // `unread` summarizes the undelivered stray rows that the last audit has found. `looked_at`
+        // is the time of this sample.
         let unread = connected.last_audit_result().await?.map(|it| it.status());
         *latest =
             LagReport { unread, looked_at: Some(Timestamp::now()), failure: None, lag_seconds };

@@ -1,4 +1,5 @@
-//! Defines the positions that the Cassandra backend uses: the [`Offset`] of a row, and a [`Cursor`] in a topic.
+//! Defines the positions that the Cassandra backend uses: the [`Offset`] of a row, and a [`Cursor`]
+//! in a topic.
 //!
 //! An offset is a time-based (version 1) UUID. A *tick* is a UUID's unit of time, 100 ns.
 
@@ -15,15 +16,15 @@ const UNIX_EPOCH_TICKS: i64 = 0x01B2_1DD2_1381_4000;
 const TICKS_PER_MICRO: i64 = 10;
 /// The highest value of a UUID's 60-bit timestamp.
 const LAST_TICK: i64 = (1 << 60) - 1;
-/// The sign bit of each of eight bytes. A `timeuuid` column breaks a tie by comparing the last eight bytes as signed
-/// numbers, and flipping these bits gives a `u64` that sorts in the same way.
+/// The sign bit of each of eight bytes. A `timeuuid` column breaks a tie by comparing the last
+/// eight bytes as signed numbers, and flipping these bits gives a `u64` that sorts in the same way.
 const SIGN_BITS: u64 = 0x8080_8080_8080_8080;
 const MICROS_PER_MINUTE: i64 = 60_000_000;
 /// The version field within the first eight bytes of a UUID.
 const VERSION_MASK: u64 = 0xF000;
 const VERSION_1: u64 = 0x1000;
-/// The ages in minutes at which to split a range whose rows are probably recent. They go from about eight years down to
-/// about an hour. The last age, -1, stands for the start of the next minute.
+/// The ages in minutes at which to split a range whose rows are probably recent. They go from about
+/// eight years down to about an hour. The last age, -1, stands for the start of the next minute.
 const SPLIT_AGES_MINUTES: [i64; 6] = [1 << 22, 1 << 18, 1 << 14, 1 << 10, 1 << 6, -1];
 
 /// A time-based UUID that sorts as it does in a `timeuuid` column.
@@ -38,9 +39,11 @@ pub struct Offset {
     rest: u64,
 }
 
-/// A position in a topic. It follows all rows of earlier minutes, and the rows of `minute` up to and including `after`.
+/// A position in a topic. It follows all rows of earlier minutes, and the rows of `minute` up to
+/// and including `after`.
 ///
-/// If buckets are named after minutes, a row belongs to the minute of its bucket, even if its offset has another time.
+/// If buckets are named after minutes, a row belongs to the minute of its bucket, even if its
+/// offset has another time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Cursor {
     pub minute: i64,
@@ -57,8 +60,9 @@ pub enum OffsetOrder {
 }
 
 impl OffsetOrder {
-    /// Converts a UUID from the column to an [`Offset`] that sorts in the column's order. The conversion is its own
-    /// inverse, so it also turns such an offset back into the column's UUID.
+    /// Converts a UUID from the column to an [`Offset`] that sorts in the column's order. The
+    /// conversion is its own inverse, so it also turns such an offset back into the column's
+    /// UUID.
     pub fn convert(self, offset: Offset) -> Offset {
         match self {
             Self::TimeUuid => offset,
@@ -86,7 +90,8 @@ impl Offset {
             return None;
         }
 
-        // The first eight bytes are `time_low` (32 bits), `time_mid` (16), the version (4) and `time_high` (12).
+        // The first eight bytes are `time_low` (32 bits), `time_mid` (16), the version (4) and
+        // `time_high` (12).
         let time_low = time >> 32;
         let time_mid = (time >> 16) & 0xFFFF;
         let time_high = time & 0x0FFF;
@@ -146,10 +151,12 @@ pub fn minute_start(minute: i64) -> Offset {
     Offset::before(Timestamp::from_micros(minute.saturating_mul(MICROS_PER_MINUTE)))
 }
 
-/// Returns ascending offsets that divide a range which is too expensive to read, or none if it is too small to divide.
-/// The points are densest where the rows probably are: in `likely_minute`, or else in the recent past.
+/// Returns ascending offsets that divide a range which is too expensive to read, or none if it is
+/// too small to divide. The points are densest where the rows probably are: in `likely_minute`, or
+/// else in the recent past.
 pub fn split_points((after, until): (Offset, Offset), likely_minute: Option<i64>) -> Vec<Offset> {
-    // This gives the seven points that divide a range evenly, by treating offsets as 128-bit numbers.
+    // This gives the seven points that divide a range evenly, by treating offsets as 128-bit
+    // numbers.
     let eighths = |from: Offset, to: Offset| {
         let [from, to] =
             [from, to].map(|offset| i128::from(offset.ticks) << 64 | i128::from(offset.rest));
@@ -257,7 +264,8 @@ mod tests {
 
     #[test]
     fn a_cursors_offset_stays_within_its_minute() {
-        // The extreme offsets are clamped to the bounds of minute 7, which ends where minute 8 starts.
+        // The extreme offsets are clamped to the bounds of minute 7, which ends where minute 8
+        // starts.
         let offset = |after| Cursor { minute: 7, after }.offset();
         assert_eq!([Offset::MIN, Offset::MAX].map(offset), [7, 8].map(minute_start));
     }

@@ -1,7 +1,9 @@
-//! Describes the Cassandra outbox table for the rest of the backend: it builds the queries, and converts rows to events.
+//! Describes the Cassandra outbox table for the rest of the backend: it builds the queries, and
+//! converts rows to events.
 //!
-//! An event has the same form as one from PostgreSQL: a tuple of values, whose columns have type OIDs. Its headers are a single value,
-//! a list of names and values that [`pairs`] encodes in the wire format of a CQL map.
+//! An event has the same form as one from PostgreSQL: a tuple of values, whose columns have type
+//! OIDs. Its headers are a single value, a list of names and values that [`pairs`] encodes in the
+//! wire format of a CQL map.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -33,16 +35,20 @@ pub struct Outbox {
     pub name: TableName,
     /// The configured consistency level for reads.
     pub consistency: Consistency,
-    /// The CQL condition that selects one bucket. Its parameters are the topic, the partition and the bucket name.
+    /// The CQL condition that selects one bucket. Its parameters are the topic, the partition and
+    /// the bucket name.
     pub bucket_condition: String,
-    /// The CQL expression for a bucket's token, the hash of its partition key by which Cassandra orders partitions.
+    /// The CQL expression for a bucket's token, the hash of its partition key by which Cassandra
+    /// orders partitions.
     pub token: String,
     /// The type of the bucket column.
     pub bucket_kind: TypeFamily,
-    /// How the offset column sorts, which differs between `uuid` and `timeuuid`. Its `convert` turns a stored UUID into an [`Offset`]
-    /// that sorts in Rust as the UUID does in the column, and also turns such an offset back.
+    /// How the offset column sorts, which differs between `uuid` and `timeuuid`. Its `convert`
+    /// turns a stored UUID into an [`Offset`] that sorts in Rust as the UUID does in the
+    /// column, and also turns such an offset back.
     pub offset_order: OffsetOrder,
-    /// The cached list of the minutes that have rows, which all scans share. It is `None` until a scan needs it.
+    /// The cached list of the minutes that have rows, which all scans share. It is `None` until a
+    /// scan needs it.
     pub inventory: Mutex<Option<Arc<Inventory>>>,
     select_offsets: Arc<str>,
     select_rows: Arc<str>,
@@ -85,7 +91,8 @@ pub enum Projection {
 }
 
 impl RowId {
-    /// Creates the ID from the low 32 bits of `partition`. Only a stray row's partition can be negative or larger.
+    /// Creates the ID from the low 32 bits of `partition`. Only a stray row's partition can be
+    /// negative or larger.
     pub fn new(offset: Offset, partition: i64) -> Self {
         Self {
             offset,
@@ -95,9 +102,11 @@ impl RowId {
 }
 
 impl Outbox {
-    /// Reads the table's schema and builds its queries. Fails if the table does not match the configuration.
+    /// Reads the table's schema and builds its queries. Fails if the table does not match the
+    /// configuration.
     pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
-        // `spec` describes the table that the configuration expects. `require` verifies it, and returns the actual column types.
+        // `spec` describes the table that the configuration expects. `require` verifies it, and
+        // returns the actual column types.
         let spec = schema::outbox(config);
         let names = &config.columns;
         let table = spec.require(&client).await?;
@@ -111,7 +120,8 @@ impl Outbox {
             &names.value,
         ]
         .map(|name| identifier(name));
-        // The offset is selected in place of an optional column that is absent, so that the others keep their indexes.
+        // The offset is selected in place of an optional column that is absent, so that the others
+        // keep their indexes.
         let [version, headers] = [&names.version, &names.headers]
             .map(|name| name.as_deref().map_or(offset.clone(), identifier));
         let in_bucket = format!("{topic} = ? AND {partition} = ? AND {bucket} = ?");
@@ -146,7 +156,8 @@ impl Outbox {
             key_kind: table.kind(&names.key),
             version_kind: kind(&names.version),
             headers_kind: kind(&names.headers),
-            // `event_table` maps the roles to the event's columns. The lenient resolution accepts a role without a column.
+            // `event_table` maps the roles to the event's columns. The lenient resolution accepts a
+            // role without a column.
             shape: Arc::new(Shape::resolve_lenient(
                 &config.event_table,
                 event_columns(table.kind(&names.value), kind(&names.version)),
@@ -190,7 +201,8 @@ impl Outbox {
         )
     }
 
-    /// Decodes the offset in the cell at `index`. Returns `None` unless the cell has a time-based UUID.
+    /// Decodes the offset in the cell at `index`. Returns `None` unless the cell has a time-based
+    /// UUID.
     pub fn offset(&self, cells: &Cells, index: usize) -> Option<Offset> {
         cells.offset(index).map(|offset| self.offset_order.convert(offset))
     }
@@ -200,14 +212,16 @@ impl Outbox {
         cell_text(&row.cells, KEY_INDEX, self.key_kind)
     }
 
-    /// Converts a row that was read with [`Projection::Rows`] to an event. `added_headers` are headers that the relay adds
-    /// to the row's own, as a list of names and values in the encoding of [`pairs`].
+    /// Converts a row that was read with [`Projection::Rows`] to an event. `added_headers` are
+    /// headers that the relay adds to the row's own, as a list of names and values in the
+    /// encoding of [`pairs`].
     pub fn event(&self, topic: &str, row: &Row, added_headers: Option<&[u8]>) -> OutboxEvent {
         let Row { id, bucket, cells } = row;
         let key = self.key(row);
         let value = cells.bytes(VALUE_INDEX);
         let version = self.version_kind.and_then(|kind| cell_text(cells, VERSION_INDEX, kind));
-        // A defect is a reason why the row cannot be delivered. It travels with the event, in a column of its own.
+        // A defect is a reason why the row cannot be delivered. It travels with the event, in a
+        // column of its own.
         let (headers, defect) = match self.headers(cells) {
             Err(raw) => {
                 // Preserve the invalid content as a single header.
@@ -236,7 +250,8 @@ impl Outbox {
             defect.map(str::as_bytes),
         ];
 
-        // A tuple takes one tag byte per value, and four more for the length of a value that is not null.
+        // A tuple takes one tag byte per value, and four more for the length of a value that is not
+        // null.
         let size = values.iter().map(|value| value.map_or(1, |value| value.len() + 5)).sum();
         let tuple = Tuple::with_buffer(
             BytesMut::with_capacity(size),
@@ -245,8 +260,8 @@ impl Outbox {
         OutboxEvent { shape: Arc::clone(&self.shape), tuple }
     }
 
-    /// Returns the row's headers in the encoding of [`pairs`], which a CQL map already has. If the column holds invalid
-    /// JSON, the error is its raw content.
+    /// Returns the row's headers in the encoding of [`pairs`], which a CQL map already has. If the
+    /// column holds invalid JSON, the error is its raw content.
     fn headers<'a>(&self, cells: &'a Cells) -> Result<Option<Cow<'a, [u8]>>, &'a [u8]> {
         match self.headers_kind.zip(cells.bytes(HEADERS_INDEX)) {
             None | Some((_, [])) => Ok(None),
@@ -256,8 +271,8 @@ impl Outbox {
     }
 }
 
-/// Returns the topic and the ID of the row that an event came from. The offset is the column's UUID, without
-/// [`OffsetOrder::convert`] applied.
+/// Returns the topic and the ID of the row that an event came from. The offset is the column's
+/// UUID, without [`OffsetOrder::convert`] applied.
 pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     let text = |name| match event.tuple.value(event.shape.column_index(name)?)? {
         Value::Text(text) => std::str::from_utf8(text).ok(),
@@ -267,8 +282,9 @@ pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     Some((text("topic")?.to_owned(), id))
 }
 
-/// Returns the columns of every event, given the types of the table's value and payload version columns. The two columns that start
-/// with `@` do not come from the table: they hold the headers that the relay adds, and the reason why a row is undeliverable.
+/// Returns the columns of every event, given the types of the table's value and payload version
+/// columns. The two columns that start with `@` do not come from the table: they hold the headers
+/// that the relay adds, and the reason why a row is undeliverable.
 fn event_columns(value: TypeFamily, version: Option<TypeFamily>) -> Vec<Column> {
     let columns = [
         ("offset", types::UUID),
@@ -288,7 +304,8 @@ fn event_columns(value: TypeFamily, version: Option<TypeFamily>) -> Vec<Column> 
     columns.map(|(name, type_oid)| Column { name: name.to_owned(), type_oid }).into()
 }
 
-/// Returns a cell's content, with numbers and UUIDs formatted as text and everything else unchanged. `None` is null.
+/// Returns a cell's content, with numbers and UUIDs formatted as text and everything else
+/// unchanged. `None` is null.
 pub fn cell_text(cells: &Cells, index: usize, kind: TypeFamily) -> Option<Cow<'_, [u8]>> {
     let bytes = cells.bytes(index)?;
     Some(match (kind, cells.int(index), bytes.try_into()) {
@@ -302,8 +319,9 @@ pub fn cell_text(cells: &Cells, index: usize, kind: TypeFamily) -> Option<Cow<'_
     })
 }
 
-/// Converts a JSON object to headers in the encoding of [`pairs`], by the rules of the route setting `headers_from`: a string
-/// gives its text, `null` gives a null header, and any other value gives its JSON.
+/// Converts a JSON object to headers in the encoding of [`pairs`], by the rules of the route
+/// setting `headers_from`: a string gives its text, `null` gives a null header, and any other value
+/// gives its JSON.
 ///
 /// Returns `None` unless `json` is an object or `null`.
 fn json_headers(json: &[u8]) -> Option<Vec<u8>> {

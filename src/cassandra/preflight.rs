@@ -1,7 +1,8 @@
-//! Connects to the cluster, and checks that a relay can run on it. `pgoutbox run` fails with the first error, whereas
-//! `pgoutbox check` prints every result.
+//! Connects to the cluster, and checks that a relay can run on it. `pgoutbox run` fails with the
+//! first error, whereas `pgoutbox check` prints every result.
 //!
-//! The submodule `layout` compares a sample of the rows with the layout. The sample has the heads of some buckets.
+//! The submodule `layout` compares a sample of the rows with the layout. The sample has the heads
+//! of some buckets.
 
 mod layout;
 
@@ -71,14 +72,16 @@ impl GroupConnection {
         LeaseRow::read(shard_state).await?.ok_or_else(|| missing_state_failure(&self.group.name))
     }
 
-    /// Returns the buckets in which the last audit found undelivered stray rows, or `None` before the first audit.
+    /// Returns the buckets in which the last audit found undelivered stray rows, or `None` before
+    /// the first audit.
     pub async fn last_audit_result(&self) -> Result<Option<UnreadBuckets>, Failure> {
         // Shard 0 stores the result for the whole group.
         UnreadBuckets::read(&self.registry.relay_state(&self.group, 0)).await
     }
 
-    /// Runs [`Self::basic_checks`] and, if they pass, checks a sample of the rows and the last audit. Returns the results
-    /// and the sample. A relay does this only at startup, because stray rows that appear later raise an alert instead.
+    /// Runs [`Self::basic_checks`] and, if they pass, checks a sample of the rows and the last
+    /// audit. Returns the results and the sample. A relay does this only at startup, because
+    /// stray rows that appear later raise an alert instead.
     pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<BucketHead>) {
         let mut checks = self.basic_checks(config).await;
         if fail_on_first_error(&checks).is_err() {
@@ -89,7 +92,8 @@ impl GroupConnection {
         checks.extend(row_checks);
 
         let audit_problem = match self.last_audit_result().await {
-            // `failure` describes the undelivered stray rows, and is `None` if the audit has found none.
+            // `failure` describes the undelivered stray rows, and is `None` if the audit has found
+            // none.
             Ok(Some(unread_buckets)) => unread_buckets.failure(),
             Ok(None) => None,
             Err(failure) => Some(failure),
@@ -136,13 +140,16 @@ impl GroupConnection {
         checks
     }
 
-    /// Checks the permissions by trying each kind of statement on a row that does not exist, such as one of the topic `/`.
+    /// Checks the permissions by trying each kind of statement on a row that does not exist, such
+    /// as one of the topic `/`.
     async fn check_access(&self) -> Result<(), Failure> {
-        // `name` is the outbox table's name, and `in_bucket` is the CQL condition on a topic, a partition and a bucket.
+        // `name` is the outbox table's name, and `in_bucket` is the CQL condition on a topic, a
+        // partition and a bucket.
         let Outbox { client, config, name, bucket_condition: in_bucket, consistency, .. } =
             &*self.outbox;
 
-        // Read from the outbox. The bucket's name must be valid for its column, so use a current one.
+        // Read from the outbox. The bucket's name must be valid for its column, so use a current
+        // one.
         let current_minute = super::offset::minute_of(super::offset::ago(config.delay));
         let bucket_name = config.buckets.names(current_minute).swap_remove(0);
         let bucket = Bucket { partition: 0, name: bucket_name, is_stray: false };
@@ -156,8 +163,8 @@ impl GroupConnection {
         );
         client.run(name, &read, *consistency).await?;
 
-        // Delete a nonexistent row from each table that the relay writes: its state table, the application's table of consumer
-        // locks, and the table that records the sent rows.
+        // Delete a nonexistent row from each table that the relay writes: its state table, the
+        // application's table of consumer locks, and the table that records the sent rows.
         let unused_row_kind = "check";
         let row_name = "";
         self.own_state().remove(unused_row_kind, row_name).await?;
@@ -192,12 +199,13 @@ impl Check {
     }
 }
 
-/// Compares a sample of the rows with the layout. Returns the results, and the first row of each sampled bucket. A failure
-/// to read the sample is only a warning.
+/// Compares a sample of the rows with the layout. Returns the results, and the first row of each
+/// sampled bucket. A failure to read the sample is only a warning.
 pub async fn check_sample(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<BucketHead>) {
     let read = async {
-        // Find the latest time up to which retention has deleted any topic's rows. Older rows are leftover strays, which the check
-        // must not take as a sign of what the application writes now.
+        // Find the latest time up to which retention has deleted any topic's rows. Older rows are
+        // leftover strays, which the check must not take as a sign of what the application
+        // writes now.
         let mut cleaned_before = None;
         for topic in &outbox.config.topics {
             if let Some(time) = registry.cleaned_before(topic).await?

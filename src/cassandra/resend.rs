@@ -1,12 +1,13 @@
-//! Selects the rows of a resend, for the command that counts them and for the relay that sends them.
+//! Selects the rows of a resend, for the command that counts them and for the relay that sends
+//! them.
 //!
-//! A row is *selected* if it matches the request. The later rows of its key are *followers*. Unless the request has
-//! `--only`, they are resent too, so that the key ends with its newest event.
+//! A row is *selected* if it matches the request. The later rows of its key are *followers*. Unless
+//! the request has `--only`, they are resent too, so that the key ends with its newest event.
 //!
 //! A request can also name stray rows. A row's offset is also its event ID.
 //!
-//! A request's `from` maps each of its topics to the cursor at which to start. Its `extension` has the
-//! stray rows and the flag `--only`.
+//! A request's `from` maps each of its topics to the cursor at which to start. Its `extension` has
+//! the stray rows and the flag `--only`.
 
 use std::sync::Arc;
 
@@ -20,10 +21,12 @@ use super::store::requests::{ResendRequest, StrayRange};
 use crate::config::Shard;
 use crate::primitives::failure::Failure;
 
-/// Decides which rows of one topic to resend. It must be given all rows in order, from the request's start.
+/// Decides which rows of one topic to resend. It must be given all rows in order, from the
+/// request's start.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// The set of the keys of the rows selected so far. A later row with one of these keys is a follower.
+    /// The set of the keys of the rows selected so far. A later row with one of these keys is a
+    /// follower.
     keys: Followers,
     /// The number of followers so far.
     followers: u64,
@@ -38,8 +41,9 @@ pub struct ResendCount {
 }
 
 impl Selection {
-    /// Returns whether the row is selected or is a follower, and remembers the key of a selected row. `may_select` is false
-    /// once the request is canceled, after which only followers are resent.
+    /// Returns whether the row is selected or is a follower, and remembers the key of a selected
+    /// row. `may_select` is false once the request is canceled, after which only followers are
+    /// resent.
     pub fn should_resend(
         &mut self,
         request: &ResendRequest,
@@ -49,8 +53,9 @@ impl Selection {
     ) -> bool {
         let key = outbox.key(row);
         let time = row.id.offset.time();
-        // The row must pass every filter that the request has. A request that names stray rows selects no others. The relay keeps offsets
-        // in a form that sorts like the table's rows, and `convert` restores the original UUID, which is the event ID.
+        // The row must pass every filter that the request has. A request that names stray rows
+        // selects no others. The relay keeps offsets in a form that sorts like the table's
+        // rows, and `convert` restores the original UUID, which is the event ID.
         let is_selected = may_select
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
@@ -80,8 +85,8 @@ impl Selection {
     }
 }
 
-/// Creates the scan with which one shard reads `topic` for the request. It covers all rows of the shard's partitions from the
-/// request's start, and the shard's part of the stray rows.
+/// Creates the scan with which one shard reads `topic` for the request. It covers all rows of the
+/// shard's partitions from the request's start, and the shard's part of the stray rows.
 pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: Shard) -> Scan {
     let partition_count = outbox.config.partitions;
     let from = request.from.get(topic).copied().unwrap_or_default();
@@ -94,21 +99,24 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
     );
 
     for StrayRange { bucket, after, until } in &request.extension.strays {
-        // A stray row's partition number may be negative or too large. The row then belongs to the shard that owns that number modulo
-        // the partition count, because the application will put the same keys there once its partitioning is corrected.
+        // A stray row's partition number may be negative or too large. The row then belongs to the
+        // shard that owns that number modulo the partition count, because the application
+        // will put the same keys there once its partitioning is corrected.
         let corrected_partition = bucket.partition.rem_euclid(partition_count.into());
         let is_own = u32::try_from(corrected_partition)
             .is_ok_and(|partition| shard.owns_partition(partition));
         if bucket.topic == topic && is_own {
             let range = BucketRange { bucket: bucket.to_bucket(), after: *after, until: *until };
-            // The range lies within one minute. The scan merges its rows with the regular ones when it reaches that minute.
+            // The range lies within one minute. The scan merges its rows with the regular ones when
+            // it reaches that minute.
             scan.strays.entry(minute_of(until.time())).or_default().push(range);
         }
     }
     scan
 }
 
-/// Counts what the relays of all shards would resend now, and calls `visit` with the topic and each such row.
+/// Counts what the relays of all shards would resend now, and calls `visit` with the topic and each
+/// such row.
 pub async fn count(
     connected: &GroupConnection,
     request: &ResendRequest,
@@ -116,12 +124,13 @@ pub async fn count(
 ) -> Result<ResendCount, Failure> {
     let GroupConnection { outbox, registry, group } = connected;
     let mut count = ResendCount::default();
-    // The group has one relay per shard. `relay_states` returns the Cassandra partition with each relay's stored state, whose lease row
-    // also holds that relay's progress.
+    // The group has one relay per shard. `relay_states` returns the Cassandra partition with each
+    // relay's stored state, whose lease row also holds that relay's progress.
     for (shard, relay) in Shard::all(group.shards).zip(registry.relay_states(group)) {
         let progress = connected.read_lease(&relay).await?.progress;
         for topic in request.from.keys() {
-            // The resend ends at the relay's stored cursor, because later rows are still to be delivered normally.
+            // The resend ends at the relay's stored cursor, because later rows are still to be
+            // delivered normally.
             let end = progress.topics.get(topic).map(|it| it.cursor).unwrap_or_default();
             let mut scan = scan(outbox, request, topic, shard);
             let mut selection = Selection::default();

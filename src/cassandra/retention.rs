@@ -1,11 +1,13 @@
-//! Deletes old rows from the Cassandra outbox, for `pgoutbox clean` and in the relay's background. It works minute by
-//! minute, oldest first, and stops at the first minute with a row that some consumer still needs.
+//! Deletes old rows from the Cassandra outbox, for `pgoutbox clean` and in the relay's background.
+//! It works minute by minute, oldest first, and stops at the first minute with a row that some
+//! consumer still needs.
 //!
-//! Deleting row by row would leave a tombstone for each, and Cassandra aborts a read that meets too many. So this module deletes only
-//! whole buckets or ranges of offsets, which every consumer has already passed.
+//! Deleting row by row would leave a tombstone for each, and Cassandra aborts a read that meets too
+//! many. So this module deletes only whole buckets or ranges of offsets, which every consumer has
+//! already passed.
 //!
-//! The submodule `consumers` determines which rows each consumer of a topic still needs. A [`RetentionHold`] says who holds how many
-//! old rows back from deletion, and gives the fix.
+//! The submodule `consumers` determines which rows each consumer of a topic still needs. A
+//! [`RetentionHold`] says who holds how many old rows back from deletion, and gives the fix.
 
 mod consumers;
 
@@ -32,7 +34,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 
-/// The background task runs this many times per retention period, and at least every `MAX_CLEANING_INTERVAL`.
+/// The background task runs this many times per retention period, and at least every
+/// `MAX_CLEANING_INTERVAL`.
 const CLEANINGS_PER_PERIOD: u32 = 10;
 const MAX_CLEANING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -46,8 +49,9 @@ pub struct CleanedTopic {
     pub held: Option<RetentionHold>,
 }
 
-/// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only counts them.
-/// `connected` gives access to the outbox and to the stored state of the relay's consumer group.
+/// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only
+/// counts them. `connected` gives access to the outbox and to the stored state of the relay's
+/// consumer group.
 pub async fn clean(
     connected: &GroupConnection,
     keep: Duration,
@@ -68,7 +72,8 @@ pub async fn clean(
         {
             let mut consumers = Consumers::read(connected, topic).await?;
             let (rows, strays) = scan_minute(outbox, topic, minute, &mut consumers).await?;
-            // Keep the minute if a consumer still needs some of its rows, or if it has stray rows that were never delivered.
+            // Keep the minute if a consumer still needs some of its rows, or if it has stray rows
+            // that were never delivered.
             report.held = consumers.first_hold();
             if report.held.is_none() && !strays.is_empty() {
                 let rows = audit::count_unread(connected, strays).await?;
@@ -80,7 +85,8 @@ pub async fn clean(
 
             if report.held.is_some() {
                 if !is_dry_run {
-                    // Ask each relay that has missed rows of this minute to sweep for them, so that a later cleaning can continue.
+                    // Ask each relay that has missed rows of this minute to sweep for them, so that
+                    // a later cleaning can continue.
                     consumers
                         .request_sweeps(Cursor::start(minute), Cursor::start(end_minute))
                         .await?;
@@ -95,7 +101,8 @@ pub async fn clean(
                     .advance_cleaned_before(topic, Cursor::start(minute + 1).time())
                     .await?;
                 delete_minute(outbox, topic, minute, began).await?;
-                // Delete the log of sent rows last. Otherwise a sweep would take the remaining rows for unsent ones.
+                // Delete the log of sent rows last. Otherwise a sweep would take the remaining rows
+                // for unsent ones.
                 consumers.delete_sent_logs(minute).await?;
             }
             report.rows += rows;
@@ -106,8 +113,9 @@ pub async fn clean(
     Ok(reports)
 }
 
-/// Reads every row of the minute, and lets `consumers` count those that they still need. Returns the total number of rows,
-/// and the buckets with stray rows. It reads from all replicas, so that a row that only one of them has counts too.
+/// Reads every row of the minute, and lets `consumers` count those that they still need. Returns
+/// the total number of rows, and the buckets with stray rows. It reads from all replicas, so that a
+/// row that only one of them has counts too.
 async fn scan_minute(
     outbox: &Arc<Outbox>,
     topic: &str,
@@ -130,8 +138,9 @@ async fn scan_minute(
         consumers.count_needed_rows(&chunk).await?;
         rows += chunk.rows.len() as u64;
         for Row { id, bucket, .. } in &chunk.rows {
-            // An offset from another minute is not enough to make a row stray. `is_in_expected_bucket` tolerates a difference of a few
-            // minutes, and accepts every bucket of a pool.
+            // An offset from another minute is not enough to make a row stray.
+            // `is_in_expected_bucket` tolerates a difference of a few minutes, and
+            // accepts every bucket of a pool.
             if minute_of(id.offset.time()) != minute
                 && !is_in_expected_bucket(&outbox.config.buckets, &bucket.name, id.offset)
             {
@@ -146,8 +155,8 @@ async fn scan_minute(
     Ok((rows, strays))
 }
 
-/// Deletes one minute of a topic in all partitions. The deletion has the timestamp `began`, so it spares rows that were
-/// written after the cleaning began.
+/// Deletes one minute of a topic in all partitions. The deletion has the timestamp `began`, so it
+/// spares rows that were written after the cleaning began.
 async fn delete_minute(
     outbox: &Outbox,
     topic: &str,
@@ -157,18 +166,20 @@ async fn delete_minute(
     let Outbox { client, config, name, bucket_condition: in_bucket, .. } = outbox;
     // `until` is the last offset to delete, or `None` to delete whole buckets.
     let until = match config.buckets {
-        // A pool's buckets also hold later minutes, so delete only up to the end of this one. The deleted range always starts at the
-        // lowest offset, so that its tombstone replaces those of the earlier minutes.
+        // A pool's buckets also hold later minutes, so delete only up to the end of this one. The
+        // deleted range always starts at the lowest offset, so that its tombstone replaces
+        // those of the earlier minutes.
         Buckets::Pool(_) => Some(minute_start(minute + 1)),
-        // A `uuid` column can hold UUIDs that are not time-based. Those rows were never read and must stay, so delete only the range
-        // of time-based UUIDs.
+        // A `uuid` column can hold UUIDs that are not time-based. Those rows were never read and
+        // must stay, so delete only the range of time-based UUIDs.
         Buckets::Minutes(_) if outbox.offset_order == OffsetOrder::Uuid => Some(Offset::MAX),
         Buckets::Minutes(_) => None,
     };
     let mut bounds = Vec::new();
     let mut range = String::new();
     if let Some(until) = until {
-        // `convert` turns an offset into the UUID that has the same place in the column's sort order.
+        // `convert` turns an offset into the UUID that has the same place in the column's sort
+        // order.
         bounds.push(Param::from(outbox.offset_order.convert(Offset::MIN)));
         bounds.push(Param::from(outbox.offset_order.convert(until)));
         range = format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset));
@@ -191,8 +202,8 @@ async fn delete_minute(
     client.run_all(name, &queries, Consistency::All).await.map(drop)
 }
 
-/// Starts a task that cleans periodically, until the returned `JoinSet` is dropped. Only the active instance of the first
-/// shard cleans, and only if retention is configured.
+/// Starts a task that cleans periodically, until the returned `JoinSet` is dropped. Only the active
+/// instance of the first shard cleans, and only if retention is configured.
 pub fn start(
     cassandra: &CassandraConfig,
     metrics: Arc<Metrics>,

@@ -1,7 +1,8 @@
-//! Reads a topic of the Cassandra outbox minute by minute, and merges each minute's rows in offset order. The relay's
-//! source, resends and retention all read through a [`Scan`].
+//! Reads a topic of the Cassandra outbox minute by minute, and merges each minute's rows in offset
+//! order. The relay's source, resends and retention all read through a [`Scan`].
 //!
-//! The rows up to a partition's floor are ignored. A scan's cursor consists of a minute, and the offset `after` which that minute's rows are still unread.
+//! The rows up to a partition's floor are ignored. A scan's cursor consists of a minute, and the
+//! offset `after` which that minute's rows are still unread.
 
 mod skip;
 
@@ -21,14 +22,16 @@ use crate::primitives::failure::Failure;
 pub struct Scan {
     /// Reads several buckets, and merges their rows in offset order.
     pub reader: MergeReader,
-    /// The ranges of stray rows that the scan must read in addition to the regular buckets. The key is the minute of the rows' offsets.
+    /// The ranges of stray rows that the scan must read in addition to the regular buckets. The
+    /// key is the minute of the rows' offsets.
     pub strays: BTreeMap<i64, Vec<BucketRange>>,
     /// The partitions to read, each with its floor.
     partitions: Vec<(u32, Offset)>,
     cursor: Cursor,
     /// The end of the ranges that `reader` is working through, or `None` if it has none open.
     open_to: Option<Cursor>,
-    /// Jumps over empty minutes. It is used while its `stride`, the number of minutes to test for rows next, is above zero.
+    /// Jumps over empty minutes. It is used while its `stride`, the number of minutes to test for
+    /// rows next, is above zero.
     skipper: Skipper,
 }
 
@@ -40,7 +43,8 @@ pub struct Chunk {
 }
 
 impl Scan {
-    /// Creates a scan of the columns in `projection` that starts after `cursor`. Each of the `partitions` is given with its floor.
+    /// Creates a scan of the columns in `projection` that starts after `cursor`. Each of the
+    /// `partitions` is given with its floor.
     pub fn new(
         outbox: &Arc<Outbox>,
         topic: &str,
@@ -58,8 +62,9 @@ impl Scan {
         }
     }
 
-    /// Makes the scan find rows that were inserted late, into past minutes. A scan may skip the minutes that a cached list of the
-    /// table's buckets shows as empty. After this call, it trusts only a list that is made from now on.
+    /// Makes the scan find rows that were inserted late, into past minutes. A scan may skip the
+    /// minutes that a cached list of the table's buckets shows as empty. After this call, it
+    /// trusts only a list that is made from now on.
     #[must_use]
     pub fn with_late_rows(mut self) -> Self {
         self.skipper.listed_since = Some(Instant::now());
@@ -83,13 +88,16 @@ impl Scan {
         self.skipper.stride = 0;
     }
 
-    /// Advances towards `to`, possibly without finding a row. After a failure, the call can be repeated.
+    /// Advances towards `to`, possibly without finding a row. After a failure, the call can be
+    /// repeated.
     pub async fn next(&mut self, to: Cursor) -> Result<Chunk, Failure> {
         let Cursor { minute, after } = self.cursor;
-        // Skipping must stop at the next minute with stray rows, because the skipper does not see them.
+        // Skipping must stop at the next minute with stray rows, because the skipper does not see
+        // them.
         let skip_to =
             self.strays.range(minute..).next().map_or(to.minute, |(next, _)| to.minute.min(*next));
-        // Skipping is possible only at the start of a minute, and only after a read has found nothing.
+        // Skipping is possible only at the start of a minute, and only after a read has found
+        // nothing.
         let may_skip = self.skipper.stride > 0 && after == Offset::MIN && minute < skip_to;
         let end = match self.open_to {
             Some(end) => end,
@@ -105,7 +113,8 @@ impl Scan {
 
         // All rows up to the offset `complete_to` have now been returned.
         let (rows, complete_to) = self.reader.next().await?;
-        // After an empty read, let the skipper probe for the next minute with rows, one minute at first. A stride of 0 turns it off.
+        // After an empty read, let the skipper probe for the next minute with rows, one minute at
+        // first. A stride of 0 turns it off.
         self.skipper.stride = if rows.is_empty() { 1 } else { 0 };
         if let Some(after) = complete_to {
             self.cursor = Cursor { minute, after };
@@ -118,7 +127,8 @@ impl Scan {
         Ok(Chunk { minute, rows })
     }
 
-    /// Opens the reader on the rest of the cursor's minute, but not beyond `to`. Returns where those ranges end.
+    /// Opens the reader on the rest of the cursor's minute, but not beyond `to`. Returns where
+    /// those ranges end.
     fn open_minute(&mut self, to: Cursor) -> Cursor {
         let Cursor { minute, after } = self.cursor;
         let end = to.min(Cursor::start(minute + 1));
@@ -133,7 +143,8 @@ impl Scan {
             until: range.until.min(until),
             ..range
         };
-        // If a range is too expensive for one query, the reader splits it most finely within this minute, where its rows should be.
+        // If a range is too expensive for one query, the reader splits it most finely within this
+        // minute, where its rows should be.
         let likely_minute_of_offsets = Some(minute);
         self.reader.open(minute_ranges.map(unread_part), likely_minute_of_offsets);
         self.open_to = Some(end);
@@ -166,8 +177,9 @@ pub fn whole_partitions(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, 
 
 /// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor.
 ///
-/// A bucket that is named after the minute is covered whole, and `end_minute` is ignored. A pool's buckets hold all minutes, so their
-/// ranges run from the start of `minute` to the start of `end_minute`.
+/// A bucket that is named after the minute is covered whole, and `end_minute` is ignored. A pool's
+/// buckets hold all minutes, so their ranges run from the start of `minute` to the start of
+/// `end_minute`.
 fn bucket_ranges(
     outbox: &Outbox,
     partitions: &[(u32, Offset)],

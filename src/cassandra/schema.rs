@@ -1,7 +1,8 @@
-//! Specifies the four Cassandra tables, so that `init` can create them and a relay can validate them before use.
+//! Specifies the four Cassandra tables, so that `init` can create them and a relay can validate
+//! them before use.
 //!
-//! The outbox and lock tables belong to the application, and their names and columns are configurable. The tables
-//! `pgoutbox_state` and `pgoutbox_sent` belong to the relay.
+//! The outbox and lock tables belong to the application, and their names and columns are
+//! configurable. The tables `pgoutbox_state` and `pgoutbox_sent` belong to the relay.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ enum KeyPart {
 #[derive(Clone, Debug)]
 struct ColumnSpec {
     name: String,
-    /// The setting under `columns` or `lock_columns` that names the column. It is empty for the relay's own tables.
+    /// The setting under `columns` or `lock_columns` that names the column. It is empty for the
+    /// relay's own tables.
     setting: &'static str,
     /// The type that `init` creates.
     cql_type: &'static str,
@@ -53,8 +55,8 @@ struct ColumnSpec {
 #[derive(Clone, Debug)]
 pub struct TableSpec {
     pub name: TableName,
-    /// The two settings under `source.cassandra` that name the table and its columns, in that order. This is `None` for
-    /// the relay's own tables, whose names are fixed.
+    /// The two settings under `source.cassandra` that name the table and its columns, in that
+    /// order. This is `None` for the relay's own tables, whose names are fixed.
     pub settings: Option<[&'static str; 2]>,
     columns: Vec<ColumnSpec>,
 }
@@ -78,16 +80,19 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     use TypeFamily::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
     let names = &config.columns;
     let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
-    // The bucket column can always be text. It can have a numeric type too if the configured bucket names are numbers.
+    // The bucket column can always be text. It can have a numeric type too if the configured bucket
+    // names are numbers.
     let bucket_types: &[TypeFamily] = match &config.buckets {
-        // `Epoch(n)` names a bucket by its minutes since 1970, times `n`. With 60,000, that gives milliseconds, as in a CQL timestamp.
+        // `Epoch(n)` names a bucket by its minutes since 1970, times `n`. With 60,000, that gives
+        // milliseconds, as in a CQL timestamp.
         Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
         // The names for minute 0 serve as a sample of the format.
         buckets if buckets.names(0).iter().all(is_number) => &[Text, Integer],
         _ => &[Text],
     };
 
-    // The arguments are the column's name, the setting that names it, the type to create, the accepted types and its part of the key.
+    // The arguments are the column's name, the setting that names it, the type to create, the
+    // accepted types and its part of the key.
     let mut columns = vec![
         column(&names.topic, "topic", "text", &[Text], KeyPart::Partition),
         column(&names.partition, "partition_id", "int", &[Integer], KeyPart::Partition),
@@ -110,7 +115,8 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     TableSpec { name, settings: Some(["table", "columns"]), columns }
 }
 
-/// Specifies the lock table, in which each consumer group locks its partitions and commits their offsets.
+/// Specifies the lock table, in which each consumer group locks its partitions and commits their
+/// offsets.
 pub fn locks(config: &CassandraConfig) -> TableSpec {
     let [group, topic, partition, offset, until] = &config.lock_columns;
     let columns = vec![
@@ -136,8 +142,9 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
     TableSpec { name, settings: Some(["lock_table", "lock_columns"]), columns }
 }
 
-/// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`, each identified by `kind` and `name`.
-/// Only the lease uses `owner` and `version`, and `body` holds the column values of a parked event.
+/// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`, each
+/// identified by `kind` and `name`. Only the lease uses `owner` and `version`, and `body` holds the
+/// column values of a parked event.
 pub fn state(config: &CassandraConfig) -> TableSpec {
     let text = |name, part| column(name, NO_SETTING, "text", &[TypeFamily::Text], part);
     let columns = vec![
@@ -152,8 +159,9 @@ pub fn state(config: &CassandraConfig) -> TableSpec {
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
 }
 
-/// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows by minute and second. `page` is a random number that
-/// keeps two writes for the same second from replacing each other.
+/// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows by minute and
+/// second. `page` is a random number that keeps two writes for the same second from replacing each
+/// other.
 pub fn sent(config: &CassandraConfig) -> TableSpec {
     let text = |name| column(name, NO_SETTING, "text", &[TypeFamily::Text], KeyPart::Partition);
     let number = |name, part| column(name, NO_SETTING, "bigint", &[TypeFamily::Integer], part);
@@ -190,7 +198,8 @@ impl TableSpec {
         )
     }
 
-    /// Reads the table's definition, and fails unless it matches this spec. Returns `None` if the table does not exist.
+    /// Reads the table's definition, and fails unless it matches this spec. Returns `None` if the
+    /// table does not exist.
     pub async fn describe(&self, client: &Client) -> Result<Option<ValidatedTable>, Failure> {
         let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
@@ -217,7 +226,8 @@ impl TableSpec {
             return Err(self.primary_key_mismatch());
         }
 
-        // Sort the names (cell 0) of the partition key's columns by their position in that key (cell 3).
+        // Sort the names (cell 0) of the partition key's columns by their position in that key
+        // (cell 3).
         let partition_columns = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
         let names_by_position: BTreeMap<_, _> = partition_columns
             .filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?))))
@@ -243,8 +253,9 @@ impl TableSpec {
         ))
     }
 
-    /// Checks that a column exists, with an accepted type and in the right part of the key, and returns its type.
-    /// `found` maps the table's column names to their `kind` and `type` in `system_schema.columns`.
+    /// Checks that a column exists, with an accepted type and in the right part of the key, and
+    /// returns its type. `found` maps the table's column names to their `kind` and `type` in
+    /// `system_schema.columns`.
     fn check_column(
         &self,
         spec: &ColumnSpec,
@@ -321,8 +332,8 @@ impl TableSpec {
     }
 }
 
-/// Fails if the keyspace of `table` does not exist. The relay never creates a keyspace, because only an administrator can
-/// choose its replication.
+/// Fails if the keyspace of `table` does not exist. The relay never creates a keyspace, because
+/// only an administrator can choose its replication.
 pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), Failure> {
     let text = "SELECT keyspace_name FROM system_schema.keyspaces WHERE keyspace_name = ?";
     let query = Query::new(text, [(*table.keyspace).into()]);
@@ -330,7 +341,8 @@ pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), 
         return Ok(());
     }
 
-    // The fix suggests up to three replicas per data center. This sorted list names a data center once for each node.
+    // The fix suggests up to three replicas per data center. This sorted list names a data center
+    // once for each node.
     let datacenters = client.datacenters();
     let factor = |nodes: &[String]| {
         Some(format!(", {}: {}", super::client::literal(nodes.first()?), nodes.len().min(3)))

@@ -1,7 +1,9 @@
-//! Implements [`Source`] for Cassandra. The backend starts a session once this instance holds the lease.
+//! Implements [`Source`] for Cassandra. The backend starts a session once this instance holds the
+//! lease.
 //!
 //! The *reader* sends new rows, resent rows, and the late rows that its sweeps find. It queues the
-//! resulting progress in the *ledger*. The *keeper* stores that progress once the relay has confirmed the rows.
+//! resulting progress in the *ledger*. The *keeper* stores that progress once the relay has
+//! confirmed the rows.
 //!
 //! ```text
 //!  reader: live rows, sweeps, resend ══ batches ══▶ relay
@@ -13,8 +15,10 @@
 //! An event's place is its page number and its index in the page. So late and resent
 //! rows are simply later events, and the core sees one ordered stream.
 //!
-//! The *feed* sends the reader's pages to the relay, and holds the outbox, the live cursors and the progress to store. A *chunk* is the rows that one step of a scan returns. `resender` serves `pgoutbox resend`, and uses `redirect` if the operator
-//! has named a destination other than the routed one.
+//! The *feed* sends the reader's pages to the relay, and holds the outbox, the live cursors and the
+//! progress to store. A *chunk* is the rows that one step of a scan returns. `resender` serves
+//! `pgoutbox resend`, and uses `redirect` if the operator has named a destination other than the
+//! routed one.
 
 mod ledger;
 mod feed;
@@ -65,10 +69,12 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 pub struct SessionResources {
     /// The outbox table and the relay's consumer group, both validated.
     pub connected: GroupConnection,
-    /// The channel to the core for the events of a *redirected* resend, which go to a destination that the operator has named.
+    /// The channel to the core for the events of a *redirected* resend, which go to a destination
+    /// that the operator has named.
     pub orders: mpsc::Sender<ResendOrder>,
     pub lease: Arc<Mutex<Lease>>,
-    /// Identifies this process's locks in the application's lock table, which keep the group's other consumers out.
+    /// Identifies this process's locks in the application's lock table, which keep the group's
+    /// other consumers out.
     pub locks: OwnLocks,
     /// Where the group began to read each configured topic, by topic name.
     pub starts: BTreeMap<String, TopicStart>,
@@ -103,7 +109,8 @@ impl CassandraSource {
         // This is the partition of the state table that belongs to this relay or shard.
         let relay_state = connected.own_state();
         let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
-        // `progress.position` is the number of the first unsettled page, so everything before that page starts out as confirmed.
+        // `progress.position` is the number of the first unsettled page, so everything before that
+        // page starts out as confirmed.
         let (confirmed, confirmations) =
             watch::channel(Position::new(progress.position, /* sequence */ 0));
         let (failed, failure) = oneshot::channel();
@@ -118,7 +125,8 @@ impl CassandraSource {
             outbox.config.lease,
         );
 
-        // The feed is the reader's output: it sends pages to the relay, and queues their progress in the ledger.
+        // The feed is the reader's output: it sends pages to the relay, and queues their progress
+        // in the ledger.
         let feed = Feed {
             outbox: Arc::clone(outbox),
             window: context.window.clone(),
@@ -171,7 +179,8 @@ impl Source for CassandraSource {
         failure.unwrap_or_else(|| Failure::transient("reading from Cassandra stopped"))
     }
 
-    /// Does nothing and reports no position. The task runs until `finish`, which stores the final progress.
+    /// Does nothing and reports no position. The task runs until `finish`, which stores the final
+    /// progress.
     async fn close(&mut self) -> Option<Position> {
         None
     }
@@ -201,8 +210,9 @@ struct Session {
 }
 
 impl Session {
-    /// Runs the session's activities until the relay ends it or one fails, which is reported on `failed`. Once the relay
-    /// has ended the session, this stores the final progress, and releases the locks and the lease.
+    /// Runs the session's activities until the relay ends it or one fails, which is reported on
+    /// `failed`. Once the relay has ended the session, this stores the final progress, and
+    /// releases the locks and the lease.
     async fn run(
         self,
         reader: Reader,
@@ -220,14 +230,16 @@ impl Session {
         };
         if let Some(failure) = failure {
             drop(failed.send(failure));
-            // Until it stops, the relay still confirms acknowledged events. Storing those avoids duplicates.
+            // Until it stops, the relay still confirms acknowledged events. Storing those avoids
+            // duplicates.
             self.stopped().await;
         }
 
         let close = async {
             keeper.checkpoint().await?;
             let progress = self.ledger.lock().stored_progress.clone();
-            // A failure is ignored, because an unreleased lock only delays the next lease holder until it expires.
+            // A failure is ignored, because an unreleased lock only delays the next lease holder
+            // until it expires.
             drop(lock_table.release(&self.locks, &progress).await);
             if self.keeps_lease.load(Ordering::SeqCst) {
                 return Ok(());
@@ -245,15 +257,17 @@ impl Session {
         drop(self.confirmations.clone().wait_for(|_| false).await);
     }
 
-    /// Renews the locks three times per lease period, until another consumer takes one or an error is permanent.
+    /// Renews the locks three times per lease period, until another consumer takes one or an error
+    /// is permanent.
     async fn renew_locks(&self, table: &LockTable) -> Failure {
         let mut previous_renewal_conflicted = false;
         loop {
             sleep(self.connected.outbox.config.lease / 3).await;
             let progress = self.ledger.lock().stored_progress.clone();
             match table.renew(&self.locks, &progress).await {
-                // A renewal returns a lock that someone else holds or has just changed. Only a second such conflict in a row counts,
-                // because the first may come from an earlier write of this relay that took effect late.
+                // A renewal returns a lock that someone else holds or has just changed. Only a
+                // second such conflict in a row counts, because the first may come
+                // from an earlier write of this relay that took effect late.
                 Ok(Some(foreign_lock)) if previous_renewal_conflicted => {
                     return Failure::transient(format!(
                         "the group was taken over by {}",

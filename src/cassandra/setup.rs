@@ -1,7 +1,8 @@
-//! Implements `pgoutbox init` for Cassandra. It creates the tables, and registers the relay's consumer group and topics.
-//! Whatever exists is kept, so the command can be repeated.
+//! Implements `pgoutbox init` for Cassandra. It creates the tables, and registers the relay's
+//! consumer group and topics. Whatever exists is kept, so the command can be repeated.
 //!
-//! Each partition of a new topic can get a floor. Floors are adopted from the lock table, in which the group's earlier consumers have committed their offsets.
+//! Each partition of a new topic can get a floor. Floors are adopted from the lock table, in which
+//! the group's earlier consumers have committed their offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,16 +33,19 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SetupOptions {
     /// Whether to also create the application's outbox and lock tables.
     pub create_table: bool,
-    /// Rows that exist now count as consumed, unless the lock table has an offset for their partition.
+    /// Rows that exist now count as consumed, unless the lock table has an offset for their
+    /// partition.
     pub skip_existing: bool,
     /// Whether to unregister the topics that are no longer configured.
     pub prune: bool,
 }
 
-/// A callback that reports each step as a verb and its object, such as `created` and `group orders`.
+/// A callback that reports each step as a verb and its object, such as `created` and `group
+/// orders`.
 pub type StepReporter<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
 
-/// Returns the DDL and grants as a script for cqlsh. With `create_table`, it also creates the application's tables.
+/// Returns the DDL and grants as a script for cqlsh. With `create_table`, it also creates the
+/// application's tables.
 pub fn script(config: &CassandraConfig, create_table: bool) -> String {
     let mut script =
         "-- Run this as an administrator, then register the group with `pgoutbox init`.\n"
@@ -74,7 +78,8 @@ pub fn script(config: &CassandraConfig, create_table: bool) -> String {
     script
 }
 
-/// Creates the missing tables, checks a sample of the rows against the configuration, and registers the group and topics.
+/// Creates the missing tables, checks a sample of the rows against the configuration, and registers
+/// the group and topics.
 pub async fn init(
     config: &CassandraConfig,
     options: SetupOptions,
@@ -96,7 +101,8 @@ pub async fn init(
     let (sample_checks, _) = check_sample(&outbox, &registry).await;
     fail_on_first_error(&sample_checks)?;
 
-    // Find the starts before the group is registered, so that a failure leaves no group that holds back retention.
+    // Find the starts before the group is registered, so that a failure leaves no group that holds
+    // back retention.
     let existing_group = registry.group(&config.group).await?;
     let starts =
         find_new_topic_starts(&outbox, existing_group.as_ref(), options.skip_existing).await?;
@@ -128,7 +134,8 @@ pub async fn init(
     }
     for topic in group.topics.keys().filter(|topic| options.prune && !config.topics.contains(topic))
     {
-        // Keep how far the topic was searched for late rows, so that a later registration does not miss any.
+        // Keep how far the topic was searched for late rows, so that a later registration does not
+        // miss any.
         Handover::record_swept_offsets(&client, config, &group, topic).await?;
         registry.remove_topic(&group, topic).await?;
         report("removed", &format!("topic {topic}"))?;
@@ -136,9 +143,11 @@ pub async fn init(
     Ok(())
 }
 
-/// Decides where to begin each configured topic that `group` has not registered. `group` is `None` if it is new itself.
+/// Decides where to begin each configured topic that `group` has not registered. `group` is `None`
+/// if it is new itself.
 ///
-/// Returns each start with its description for the operator, by topic. Fails if another consumer of the group is active.
+/// Returns each start with its description for the operator, by topic. Fails if another consumer of
+/// the group is active.
 pub async fn find_new_topic_starts(
     outbox: &Arc<Outbox>,
     group: Option<&Group>,
@@ -166,9 +175,11 @@ pub async fn find_new_topic_starts(
             .fix("stop the group's other consumers, and try again once their locks have expired"));
         }
 
-        // The lock table's offsets may come from an earlier relay that was dropped. A relay commits an offset before its sweeps have
-        // searched that far for late rows, so adopting the offset unchanged could skip such rows. The stored *handover* record says how
-        // far that relay had swept, and `floor` lowers an offset to that point. `claim` reads or creates the record.
+        // The lock table's offsets may come from an earlier relay that was dropped. A relay commits
+        // an offset before its sweeps have searched that far for late rows, so adopting the
+        // offset unchanged could skip such rows. The stored *handover* record says how
+        // far that relay had swept, and `floor` lowers an offset to that point. `claim` reads or
+        // creates the record.
         let handover = Handover::claim(&outbox.client, config, topic).await?;
         let adopt =
             |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
@@ -179,26 +190,29 @@ pub async fn find_new_topic_starts(
         }
         // An adopted offset takes precedence over `skip_existing`.
         floors.extend(adopted.clone());
-        // `layout` records how the configuration divides rows into partitions and buckets. The cursor is determined below.
+        // `layout` records how the configuration divides rows into partitions and buckets. The
+        // cursor is determined below.
         let mut start = TopicStart { cursor: Cursor::default(), layout: config.layout(), floors };
         let partitions = start.partition_floors(0..config.partitions);
 
-        // Search from one minute before the lowest floor, because a minute's bucket can hold a row of the next minute.
+        // Search from one minute before the lowest floor, because a minute's bucket can hold a row
+        // of the next minute.
         let oldest_minute = partitions
             .iter()
             .map(|(_, floor)| minute_of(floor.time()) - 1)
             .min()
             .unwrap_or_default();
-        // Late rows can still appear in recent minutes. The sweeps that search for them must cover those minutes even
-        // if they are empty now, so only older empty minutes are passed over. A minute is first read when it is `delay` old, and `sweeps`
+        // Late rows can still appear in recent minutes. The sweeps that search for them must cover
+        // those minutes even if they are empty now, so only older empty minutes are passed
+        // over. A minute is first read when it is `delay` old, and `sweeps`
         // lists, in ascending order, how long after that read each sweep follows.
         let longest_sweep_age = config.sweeps.last().copied().unwrap_or_default();
         let recent_minute = minute_of(ago(config.delay + longest_sweep_age));
         let first_nonempty_minute =
             first_minute_with_rows(outbox, topic, partitions, oldest_minute.max(0)..recent_minute)
                 .await?;
-        // Start at the first minute with rows, or else where the search ended. The relay stays `delay` behind the current time, so it
-        // must not start later than that.
+        // Start at the first minute with rows, or else where the search ended. The relay stays
+        // `delay` behind the current time, so it must not start later than that.
         let start_minute = first_nonempty_minute.unwrap_or(oldest_minute.max(recent_minute));
         let latest_readable_minute = minute_of(ago(config.delay));
         start.cursor = Cursor::start(start_minute.min(latest_readable_minute));
@@ -216,7 +230,8 @@ pub async fn find_new_topic_starts(
     Ok(starts)
 }
 
-/// Counts the rows before the topic's start, and returns text such as "at least 12 rows", or `None` if there are none.
+/// Counts the rows before the topic's start, and returns text such as "at least 12 rows", or `None`
+/// if there are none.
 async fn describe_skipped_rows(
     outbox: &Arc<Outbox>,
     topic: &str,
@@ -243,8 +258,9 @@ async fn describe_skipped_rows(
     }
 }
 
-/// Returns whether `init` may create `table`. It may always create the relay's own tables, but the application's only with
-/// `create_table`. Only the application's tables have `settings`, because only their names are configurable.
+/// Returns whether `init` may create `table`. It may always create the relay's own tables, but the
+/// application's only with `create_table`. Only the application's tables have `settings`, because
+/// only their names are configurable.
 fn may_create(table: &TableSpec, create_table: bool) -> bool {
     create_table || table.settings.is_none()
 }

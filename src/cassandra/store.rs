@@ -1,4 +1,5 @@
-//! Reads and writes everything that a relay stores in Cassandra, for its sessions and for the commands.
+//! Reads and writes everything that a relay stores in Cassandra, for its sessions and for the
+//! commands.
 //!
 //! | Module | Responsibility |
 //! |---|---|

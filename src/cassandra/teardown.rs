@@ -1,4 +1,5 @@
-//! Implements `pgoutbox drop` for Cassandra, which removes the state of a consumer group and its relays.
+//! Implements `pgoutbox drop` for Cassandra, which removes the state of a consumer group and its
+//! relays.
 //!
 //! The group's offsets stay in the lock table, so any consumer can resume from them.
 //! Such a consumer would miss the parked events, and the late rows that no sweep has found yet.
@@ -47,9 +48,11 @@ impl Teardown {
         Ok(group.map(|group| Self { client, config: config.clone(), registry, group }))
     }
 
-    /// Returns why dropping the group would lose events or stop a running relay, or `None` if it is safe.
+    /// Returns why dropping the group would lose events or stop a running relay, or `None` if it is
+    /// safe.
     ///
-    /// The failure's fix is an unfinished sentence, to which the caller appends the `drop --force` command.
+    /// The failure's fix is an unfinished sentence, to which the caller appends the `drop --force`
+    /// command.
     pub async fn reason_to_refuse(&self) -> Result<Option<Failure>, Failure> {
         let name = &self.group.name;
         let outbox = Outbox::describe(self.client.clone(), &self.config).await?;
@@ -58,8 +61,9 @@ impl Teardown {
         for (index, relay) in (0..).zip(self.registry.relay_states(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
             if let Some(holder) = row.holder() {
-                // A crashed relay is still recorded as the holder. Only a running relay renews its lease, which changes the row's
-                // `version`, so wait long enough for three renewals. `progress.lease` is the lease's duration.
+                // A crashed relay is still recorded as the holder. Only a running relay renews its
+                // lease, which changes the row's `version`, so wait long enough for
+                // three renewals. `progress.lease` is the lease's duration.
                 sleep(3 * renewal_interval(row.progress.lease)).await;
                 if LeaseRow::read(&relay)
                     .await?
@@ -97,16 +101,18 @@ impl Teardown {
         ))
     }
 
-    /// Records how far the group has swept, and then deletes its state. This can be repeated after an interruption.
+    /// Records how far the group has swept, and then deletes its state. This can be repeated after
+    /// an interruption.
     pub async fn execute(&self) -> Result<(), Failure> {
-        // A *handover* record outlives the group. If the group is set up again, it starts from the swept offsets in that record, and
-        // so misses no late row.
+        // A *handover* record outlives the group. If the group is set up again, it starts from the
+        // swept offsets in that record, and so misses no late row.
         for topic in self.group.topics.keys() {
             Handover::record_swept_offsets(&self.client, &self.config, &self.group, topic).await?;
         }
         for relay in self.registry.relay_states(&self.group) {
-            // `destroy` deletes the shard's whole state, provided that the lease still equals `row`. It fails as *fenced* if a running
-            // relay has renewed the lease meanwhile, so repeat it until the lease is gone.
+            // `destroy` deletes the shard's whole state, provided that the lease still equals
+            // `row`. It fails as *fenced* if a running relay has renewed the lease
+            // meanwhile, so repeat it until the lease is gone.
             while let Some(row) = LeaseRow::read(&relay).await? {
                 match Lease::for_takeover(relay.clone(), &row).destroy().await {
                     Err(failure) if !is_fenced(&failure) => return Err(failure),
@@ -130,11 +136,13 @@ impl Teardown {
         let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
-            // A partition's floor is the offset up to which its rows were consumed or skipped before the group started.
+            // A partition's floor is the offset up to which its rows were consumed or skipped
+            // before the group started.
             let partitions = start.partition_floors(
                 (0..self.config.partitions).filter(|it| shard.owns_partition(*it)),
             );
-            // Read the offsets from where the pending sweeps begin up to the cursor, and count those that the sent log lacks.
+            // Read the offsets from where the pending sweeps begin up to the cursor, and count
+            // those that the sent log lacks.
             let from = unswept_from(relay, name, topic).await?;
             let mut scan = Scan::new(outbox, name, partitions, Projection::Offsets, from);
             while scan.cursor() < topic.cursor {

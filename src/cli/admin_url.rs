@@ -1,14 +1,17 @@
 //! Warns an operator whose administrator URL leads to another server than the configured one.
 //!
-//! `init`, `drop`, `recover` and `reshard` call this first, because their `--url` replaces the configured connection.
+//! `init`, `drop`, `recover` and `reshard` call this first, because their `--url` replaces the
+//! configured connection.
 
 use super::prompt;
 use crate::admin::other_server_warning;
 use crate::config::{Config, PostgresConfig, Secret};
 
-/// Prints a warning if `url`, the value of `--url`, is given and leads to another server than the configuration does.
+/// Prints a warning if `url`, the value of `--url`, is given and leads to another server than the
+/// configuration does.
 ///
-/// On a terminal, it then counts down so that the operator can press Ctrl-C, unless `skips_countdown` is set.
+/// On a terminal, it then counts down so that the operator can press Ctrl-C, unless
+/// `skips_countdown` is set.
 pub(super) async fn warn_of_other_server(
     config: &Config<PostgresConfig>,
     url: Option<&Secret>,

@@ -1,4 +1,5 @@
-//! Implements `pgoutbox alerts`, which lists the alert rules with their states, or sends a test alert.
+//! Implements `pgoutbox alerts`, which lists the alert rules with their states, or sends a test
+//! alert.
 
 use std::io;
 use std::process::ExitCode;
@@ -56,8 +57,8 @@ pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Fetches the rules and their current states from the running relay. If that fails, it returns the configured rules,
-/// together with the reason why their states are unknown.
+/// Fetches the rules and their current states from the running relay. If that fails, it returns the
+/// configured rules, together with the reason why their states are unknown.
 async fn fetch_rules(config: &Config) -> (AlertsResponse, Option<String>) {
     let configured_rules =
         || AlertsResponse { relay: config.name.clone(), alerts: alert::configured_rules(config) };
@@ -105,7 +106,8 @@ fn print_rules(
     }
 }
 
-/// Sends a test alert to every receiver and prints each result. The exit code is a failure unless all accept it.
+/// Sends a test alert to every receiver and prints each result. The exit code is a failure unless
+/// all accept it.
 fn send_test_alert(config: &Config) -> Result<ExitCode, Failure> {
     if config.alerts.receivers.is_empty() {
         return Err(Failure::configuration("no alert receiver is configured")

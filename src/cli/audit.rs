@@ -1,7 +1,9 @@
-//! Implements `pgoutbox audit`, which finds *unaccounted* rows: processed rows that have no receipt.
+//! Implements `pgoutbox audit`, which finds *unaccounted* rows: processed rows that have no
+//! receipt.
 //!
-//! An audit adds such rows to a list in the database. `--resend` sends the listed rows, and `--accept` records that they
-//! need not be sent. The command fails while any row stays listed. The Cassandra form of the command is in `buckets`.
+//! An audit adds such rows to a list in the database. `--resend` sends the listed rows, and
+//! `--accept` records that they need not be sent. The command fails while any row stays listed. The
+//! Cassandra form of the command is in `buckets`.
 
 #[cfg(feature = "cassandra")]
 mod buckets;
@@ -26,7 +28,8 @@ use crate::primitives::unit::counted;
 
 /// How many rows or buckets are printed as text. `--json` lists all of them.
 const MAX_PRINTED_ENTRIES: usize = 100;
-/// How many times to check for the receipts of resent rows, which the relay stores shortly after their delivery.
+/// How many times to check for the receipts of resent rows, which the relay stores shortly after
+/// their delivery.
 const MAX_RECEIPT_CHECKS: u32 = 20;
 const RECEIPT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -55,7 +58,8 @@ pub(super) struct AuditArgs {
     /// With --resend: omit the later events of each key; not allowed for compacted topics
     #[arg(long, requires = "resend")]
     only: bool,
-    /// Accept that the rows that earlier audits have listed are not sent, so that retention may delete them
+    /// Accept that the rows that earlier audits have listed are not sent, so that retention may
+    /// delete them
     #[arg(long, requires = "reason")]
     accept: bool,
     /// Why the rows are accepted; PostgreSQL stores it in their receipts
@@ -70,7 +74,8 @@ pub(super) struct AuditArgs {
     /// Print the result as JSON
     #[arg(long, conflicts_with = "action")]
     json: bool,
-    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
+    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from
+    /// `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "resend")]
     url: Vec<String>,
 }
@@ -84,14 +89,16 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 
 impl AuditArgs {
     async fn audit(&self, config: &Config) -> Result<(), Failure> {
-        // A failed audit suggests `--accept --reason WHY`. Reject that placeholder, in case the user has pasted the command unchanged.
+        // A failed audit suggests `--accept --reason WHY`. Reject that placeholder, in case the
+        // user has pasted the command unchanged.
         if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
 
-        // clap does not enforce `requires` if the required option conflicts with one that was given. `--resend` conflicts with
-        // `--accept`, so clap allows `--resend --reason TEXT` and `--accept --only`.
+        // clap does not enforce `requires` if the required option conflicts with one that was
+        // given. `--resend` conflicts with `--accept`, so clap allows `--resend --reason
+        // TEXT` and `--accept --only`.
         if self.reason.is_some() && !self.accept {
             print_note("warning: `--reason` has no effect without `--accept`");
         }
@@ -119,7 +126,8 @@ impl AuditArgs {
         if remaining == 0 {
             return Ok(());
         }
-        // The stored list holds at most `MAX_UNACCOUNTED` rows. If it is full, the tables may have more.
+        // The stored list holds at most `MAX_UNACCOUNTED` rows. If it is full, the tables may have
+        // more.
         let bound = if remaining >= MAX_UNACCOUNTED { "at least " } else { "" };
         let message = format!(
             "{bound}{} without a receipt may be undelivered",
@@ -131,8 +139,9 @@ impl AuditArgs {
 
     /// Scans all tables, prints the unaccounted rows, and returns their number.
     async fn scan_and_list(&self, audit: &mut Audit) -> Result<usize, Failure> {
-        // The scan returns how many rows it has compared with their receipts, and a note for each table that it did not scan in full.
-        // It stores the unaccounted rows in the database, from where `findings` reads them.
+        // The scan returns how many rows it has compared with their receipts, and a note for each
+        // table that it did not scan in full. It stores the unaccounted rows in the
+        // database, from where `findings` reads them.
         let (compared, omitted_table_notes) = audit.run().await?;
         let rows = audit.findings().await?.list_unaccounted().await?;
         if self.json {
@@ -171,7 +180,8 @@ impl AuditArgs {
         Ok(unselected_count)
     }
 
-    /// Resends the selected rows, waits briefly for their receipts, and returns how many unaccounted rows remain.
+    /// Resends the selected rows, waits briefly for their receipts, and returns how many
+    /// unaccounted rows remain.
     async fn resend(
         &self,
         audit: &mut Audit,
@@ -182,14 +192,15 @@ impl AuditArgs {
             print_note("no unaccounted rows are listed");
             return Ok(unselected_count);
         }
-        // An ID from a `char(n)` column is padded with spaces, but a resend compares it without them. Pass each ID both as it is
-        // listed and trimmed.
+        // An ID from a `char(n)` column is padded with spaces, but a resend compares it without
+        // them. Pass each ID both as it is listed and trimmed.
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
 
-        // IDs can repeat across tables, so the resend also gets the exact rows. This call looks up the current name of each row's table,
-        // which may have been renamed since the row was listed.
+        // IDs can repeat across tables, so the resend also gets the exact rows. This call looks up
+        // the current name of each row's table, which may have been renamed since the row
+        // was listed.
         let rows = audit.select_for_resend(&selected).await?;
         ResendArgs::for_audit(ids, self.only, self.url.clone())
             .with_rows(rows)
@@ -207,10 +218,11 @@ impl AuditArgs {
         Ok(audit.findings().await?.list_unaccounted().await?.len())
     }
 
-    /// Returns the listed rows that `--id` and `--table` select, and the number of the others. Fails if a given ID or table
-    /// matches no row.
+    /// Returns the listed rows that `--id` and `--table` select, and the number of the others.
+    /// Fails if a given ID or table matches no row.
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
-        // A listed row may have got its receipt since the last audit. The recheck removes such rows, and returns the rest.
+        // A listed row may have got its receipt since the last audit. The recheck removes such
+        // rows, and returns the rest.
         let listed = audit.recheck_unaccounted().await?;
         if listed.len() >= MAX_UNACCOUNTED {
             print_note(&format!(

@@ -1,6 +1,8 @@
-//! Implements `pgoutbox check`, which tests the configuration, the database and the brokers, and prints each finding.
+//! Implements `pgoutbox check`, which tests the configuration, the database and the brokers, and
+//! prints each finding.
 //!
-//! If the relay is running on this host, the problems that it currently reports are added as warnings.
+//! If the relay is running on this host, the problems that it currently reports are added as
+//! warnings.
 
 use std::cmp::Reverse;
 use std::io;
@@ -67,15 +69,17 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Returns the current problems of this configuration's relay, or none if it does not answer on this host.
+/// Returns the current problems of this configuration's relay, or none if it does not answer on
+/// this host.
 async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
     let request = async { endpoint::fetch_status(&endpoint::configured_relay(config)?).await };
     let Ok(Ok((_raw_json, status))) = timeout(STATUS_TIMEOUT, request).await else {
         return Vec::new();
     };
 
-    // Another relay may be listening at this address, so compare its name, consumer group and slot with the configuration.
-    // With PostgreSQL, both groups are `None`. The slot is compared only if the relay reports one, which a polling relay does not.
+    // Another relay may be listening at this address, so compare its name, consumer group and slot
+    // with the configuration. With PostgreSQL, both groups are `None`. The slot is compared
+    // only if the relay reports one, which a polling relay does not.
     let slot = config.source.postgres().and_then(|it| it.slot.as_ref());
     let is_configured_relay = status.name == config.name
         && status.relay.group.as_deref() == config.source.group()

@@ -1,6 +1,7 @@
 //! Implements `pgoutbox clean`, which runs retention once and shows its progress.
 //!
-//! It deletes the same old, processed rows that a running relay deletes automatically from a table with `retention`.
+//! It deletes the same old, processed rows that a running relay deletes automatically from a table
+//! with `retention`.
 
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
@@ -66,13 +67,14 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// Returns a warning if `--keep` deletes rows that the configuration would keep. That may be a mistake, such as `1m` (one
-/// minute) where a month was meant.
+/// Returns a warning if `--keep` deletes rows that the configuration would keep. That may be a
+/// mistake, such as `1m` (one minute) where a month was meant.
 fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
     // Each table's name and configured retention period, where `None` keeps its rows forever.
     let periods: Vec<(String, Option<Duration>)> = match &config.source {
         SourceConfig::Postgres(source) => {
-            // An entry with an empty schema is not a table. It configures events from `pg_logical_emit_message`, which leave no rows.
+            // An entry with an empty schema is not a table. It configures events from
+            // `pg_logical_emit_message`, which leave no rows.
             let tables = source.table_configs().filter(|table| !table.schema.is_empty());
             let name_and_period = |table: &TableConfig| {
                 let period = table.retention.as_ref().map(|retention| retention.keep);
@@ -170,7 +172,8 @@ impl CleanArgs {
         screen.show(&lines).map_err(output_failure)
     }
 
-    /// Formats the totals of the finished tables and the current one, and how much of the current one is scanned.
+    /// Formats the totals of the finished tables and the current one, and how much of the current
+    /// one is scanned.
     fn progress_lines(
         &self,
         done: &[CleaningReport],
@@ -184,7 +187,8 @@ impl CleanArgs {
         lines
     }
 
-    /// Formats the rows and partitions that were deleted from a table, or that a dry run would delete.
+    /// Formats the rows and partitions that were deleted from a table, or that a dry run would
+    /// delete.
     fn deleted_line(&self, report: &CleaningReport) -> StatusLine {
         let CleaningReport { table, rows, partitions, .. } = report;
         let mut text = format!("{} of {table}", counted(*rows, "row"));
@@ -195,10 +199,12 @@ impl CleanArgs {
         StatusLine::new(if self.dry_run { "to delete" } else { "deleted" }, text)
     }
 
-    /// Formats a table's result: what was deleted, which old rows had to be kept, and which partitions were in use.
+    /// Formats a table's result: what was deleted, which old rows had to be kept, and which
+    /// partitions were in use.
     fn report_lines(&self, report: &CleaningReport) -> Vec<StatusLine> {
         let mut lines = vec![self.deleted_line(report)];
-        // These rows are old enough to delete, but are still needed. `by` says what needs them, such as a relay that is behind.
+        // These rows are old enough to delete, but are still needed. `by` says what needs them,
+        // such as a relay that is behind.
         for held in &report.held_back {
             let text = format!("{} by {}; fix: {}", counted(held.rows, "row"), held.by, held.fix);
             lines.push(StatusLine::new("held back", text).with_tone(Tone::Warning));

@@ -1,5 +1,5 @@
-//! Implements `pgoutbox config`, which shows or validates a configuration file, tests its routes, or prints the JSON Schema
-//! of such files. No subcommand connects to a server.
+//! Implements `pgoutbox config`, which shows or validates a configuration file, tests its routes,
+//! or prints the JSON Schema of such files. No subcommand connects to a server.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -32,13 +32,15 @@ pub(super) struct ShowArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// Print the effective configuration as YAML, with defaults, `${env:…}` expanded and secrets redacted
+    /// Print the effective configuration as YAML, with defaults, `${env:…}` expanded and secrets
+    /// redacted
     ///
     /// Opens no connections. Exits with code 2 if the configuration is invalid.
     Show(ShowArgs),
     /// Report all errors and likely mistakes, without servers or secrets
     ///
-    /// Values from unset variables and missing files are listed as not checked. Exits with code 2 if the configuration is invalid.
+    /// Values from unset variables and missing files are listed as not checked. Exits with code 2
+    /// if the configuration is invalid.
     #[command(after_help = "Examples:\n  pgoutbox config validate -c orders.yaml --strict")]
     Validate {
         #[command(flatten)]
@@ -50,7 +52,8 @@ pub(super) enum ConfigCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Route sample rows and compare the messages with the expected ones, without servers or secrets
+    /// Route sample rows and compare the messages with the expected ones, without servers or
+    /// secrets
     ///
     /// Exits with code 1 if a test fails, and 2 if a file is invalid.
     #[command(after_help = "Examples:\n  pgoutbox config test -c orders.yaml orders.test.yaml")]
@@ -83,8 +86,9 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
 /// Prints the effective configuration with its secrets redacted.
 fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
-    // Print nothing if a client library cannot parse one of its settings, such as the database URL. The password in a malformed value
-    // cannot be located reliably, so it might escape redaction.
+    // Print nothing if a client library cannot parse one of its settings, such as the database URL.
+    // The password in a malformed value cannot be located reliably, so it might escape
+    // redaction.
     if let Some((_setting, failure)) = client_errors(&config).into_iter().next() {
         return Err(failure);
     }
@@ -92,13 +96,15 @@ fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the findings about a file. The exit code is 2 for an error, 1 for a warning if `strict` is set, and else 0.
+/// Prints the findings about a file. The exit code is 2 for an error, 1 for a warning if `strict`
+/// is set, and else 0.
 fn run_validation(
     ConfigArgs { config: file, shard }: &ConfigArgs,
     strict: bool,
     json: bool,
 ) -> Result<ExitCode, Failure> {
-    // Unlike a normal load, an inspection collects all errors, and tolerates unset variables and missing files.
+    // Unlike a normal load, an inspection collects all errors, and tolerates unset variables and
+    // missing files.
     let mut findings = validate(file, &Inspection::load(file, *shard)?);
     let has = |level| findings.iter().any(|it| it.severity == level);
     let code: u8 = if has(Level::Error) {
@@ -113,13 +119,15 @@ fn run_validation(
     Ok(code.into())
 }
 
-/// Runs the route tests in `files`, each of which compares the message for a sample row with the expected one.
+/// Runs the route tests in `files`, each of which compares the message for a sample row with the
+/// expected one.
 fn run_tests(
     ConfigArgs { config: path, shard }: &ConfigArgs,
     files: &[PathBuf],
     json: bool,
 ) -> Result<ExitCode, Failure> {
-    // The tests must run without secrets, so an unset variable or a missing file is an error only if routing needs its value.
+    // The tests must run without secrets, so an unset variable or a missing file is an error only
+    // if routing needs its value.
     let config = route_test::routing_config(Inspection::load(path, *shard)?)
         .map_err(|error| error.in_file(Some(path)))?;
 

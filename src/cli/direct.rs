@@ -1,7 +1,9 @@
-//! Generates a configuration *directly* from command-line options and from what the database contains.
+//! Generates a configuration *directly* from command-line options and from what the database
+//! contains.
 //!
-//! `init --example` prints that configuration as a YAML file. A trial (`run --url`) parses the same YAML as if it came from
-//! a file, so that it runs on an ordinary configuration. This module also prints the trial's progress lines.
+//! `init --example` prints that configuration as a YAML file. A trial (`run --url`) parses the same
+//! YAML as if it came from a file, so that it runs on an ordinary configuration. This module also
+//! prints the trial's progress lines.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -50,9 +52,10 @@ use crate::report::finding::Finding;
 /// The minimum time between two lines that report the number of delivered events.
 const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-// `requires = "direct"` names a clap argument group, and makes an option valid only with `run --url` or `init --example`.
-// The options in the group `direct_sink` exclude each other.
-/// The options of `run` and `init` that take the place of a configuration file's sink, table, slot and mode.
+// `requires = "direct"` names a clap argument group, and makes an option valid only with `run
+// --url` or `init --example`. The options in the group `direct_sink` exclude each other.
+/// The options of `run` and `init` that take the place of a configuration file's sink, table, slot
+/// and mode.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
     /// Send events to this Kafka cluster, creating missing topics
@@ -100,7 +103,8 @@ pub(super) enum Purpose {
 pub(super) struct DiscoveredSetup {
     options: DirectArgs,
     database: RedactedUrl,
-    /// The sink that the options select. If there is none, a trial prints its events on standard output.
+    /// The sink that the options select. If there is none, a trial prints its events on standard
+    /// output.
     sink: Option<CommandLineSink>,
     dbname: String,
     /// The database as `host:port/dbname`, for messages.
@@ -118,14 +122,17 @@ pub(super) struct DiscoveredSetup {
     default_slot: String,
     /// Whether the table was found, and how its columns map to roles.
     layout: TableLayout,
-    /// The warning for a payload column that refers to large objects instead of holding the payload.
+    /// The warning for a payload column that refers to large objects instead of holding the
+    /// payload.
     payload_warning: Option<Finding>,
-    /// The description of a relay in the database that has the same name as the generated one. Only `init --example` looks for it.
+    /// The description of a relay in the database that has the same name as the generated one.
+    /// Only `init --example` looks for it.
     existing_relay: Option<String>,
 }
 
 impl DirectArgs {
-    /// Adds the default schema to `--table`, and the default port to `--kafka`, where they are missing.
+    /// Adds the default schema to `--table`, and the default port to `--kafka`, where they are
+    /// missing.
     fn with_defaults(self) -> Self {
         let table =
             self.table.map(|name| if name.contains('.') { name } else { format!("public.{name}") });
@@ -136,8 +143,8 @@ impl DirectArgs {
 }
 
 impl DiscoveredSetup {
-    /// Connects to the database at `url`, and discovers its capabilities and its outbox table. This changes nothing.
-    /// `creates_table` is the option `--create-table`.
+    /// Connects to the database at `url`, and discovers its capabilities and its outbox table. This
+    /// changes nothing. `creates_table` is the option `--create-table`.
     pub(super) async fn discover(
         options: DirectArgs,
         url: &Secret,
@@ -147,11 +154,14 @@ impl DiscoveredSetup {
         let options = options.with_defaults();
         let separate_password = None;
         let settings = Settings::parse(url.expose(), separate_password)?;
-        // The generated configuration refers to the environment variable `PGPASSWORD` instead of containing the password.
+        // The generated configuration refers to the environment variable `PGPASSWORD` instead of
+        // containing the password.
         let database = RedactedUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
 
-        // A trial without `--slot` can fall back to a preview. Because that only queries the table, it works on a standby server and, like polling, through a connection pooler such as PgBouncer.
+        // A trial without `--slot` can fall back to a preview. Because that only queries the table,
+        // it works on a standby server and, like polling, through a connection pooler such as
+        // PgBouncer.
         let may_preview = purpose == Purpose::Trial && options.slot.is_none();
         let may_be_pooled = options.poll || may_preview;
         let settings = Settings { password, may_be_pooled, ..settings };
@@ -159,7 +169,8 @@ impl DiscoveredSetup {
 
         let accepts_standby = may_preview;
         let catalog = Catalog::open(&settings, accepts_standby).await?;
-        // `SourceMode::Table` is polling. A polling relay has no replication slot, but its `slot` setting still serves as its name.
+        // `SourceMode::Table` is polling. A polling relay has no replication slot, but its `slot`
+        // setting still serves as its name.
         let mode = if options.poll { SourceMode::Table } else { SourceMode::Wal };
         let slot = catalog.default_name(&settings.dbname, mode).await?;
         let existing_relay = match purpose {
@@ -179,7 +190,8 @@ impl DiscoveredSetup {
             database,
             sink,
             wal_failure: catalog.replication_failure.clone(),
-            // The remaining fields are the defaults for a database without an outbox. `find_table` replaces them if it finds one.
+            // The remaining fields are the defaults for a database without an outbox. `find_table`
+            // replaces them if it finds one.
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
@@ -190,8 +202,9 @@ impl DiscoveredSetup {
         Ok(setup)
     }
 
-    /// Decides how the trial reads. On a terminal, this asks for consent to create a table, or to use column roles that were guessed.
-    /// `existing` is the choice of `--existing` to send or skip the rows that are already in the table.
+    /// Decides how the trial reads. On a terminal, this asks for consent to create a table, or to
+    /// use column roles that were guessed. `existing` is the choice of `--existing` to send or
+    /// skip the rows that are already in the table.
     pub(super) async fn plan(
         &self,
         creates_table: bool,
@@ -225,7 +238,8 @@ impl DiscoveredSetup {
     }
 }
 
-/// Rejects `--existing send` if no `slot` is configured. Such a relay stores no state, so it could not record a backfill's progress.
+/// Rejects `--existing send` if no `slot` is configured. Such a relay stores no state, so it could
+/// not record a backfill's progress.
 pub(super) fn require_slot_for_backfill(
     source: &PostgresConfig,
     existing: Option<ExistingRowsAction>,
@@ -242,7 +256,8 @@ fn user_agrees(question: &str) -> bool {
     prompt::ask(io::stderr(), question, Answer::Yes) == Answer::Yes
 }
 
-/// Prints a progress line on standard error, in the two columns that `init` uses: a verb and its details.
+/// Prints a progress line on standard error, in the two columns that `init` uses: a verb and its
+/// details.
 pub(super) fn print_step(verb: &str, details: &str) {
     write_stderr(&format!("{verb:8} {details}\n"));
 }
@@ -253,7 +268,8 @@ pub(super) fn write_stderr(text: &str) {
     io::stderr().write_all(escape_lines(text).as_bytes()).ok();
 }
 
-/// Names some of the topics, exchanges or subjects of recently delivered events, so that the user knows where to look.
+/// Names some of the topics, exchanges or subjects of recently delivered events, so that the user
+/// knows where to look.
 fn recent_destinations_clause(journal: &Journal) -> String {
     const MAX_NAMED_DESTINATIONS: usize = 3;
 
@@ -274,8 +290,8 @@ fn recent_destinations_clause(journal: &Journal) -> String {
 
 /// Prints a trial's changes of state until the relay ends.
 ///
-/// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If there is a
-/// `sink_address`, the running total of delivered events is printed too.
+/// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If
+/// there is a `sink_address`, the running total of delivered events is printed too.
 pub(super) async fn report_progress(
     mut status: watch::Receiver<RelayStatus>,
     journal: Journal,

@@ -1,6 +1,7 @@
 //! Implements `pgoutbox drop`, which removes what `init` or a trial has created for a relay.
 //!
-//! The outbox table belongs to the application, and is kept. `admin::drop` plans and applies the steps that are printed here.
+//! The outbox table belongs to the application, and is kept. `admin::drop` plans and applies the
+//! steps that are printed here.
 
 use std::process::ExitCode;
 
@@ -38,10 +39,12 @@ pub(super) struct DropArgs {
     /// Connect with this administrator URL; the relay's role may lack the required privileges
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
-    /// Remove the relay with this slot from the configured database, instead of the configured relay
+    /// Remove the relay with this slot from the configured database, instead of the configured
+    /// relay
     #[arg(long, value_name = "NAME")]
     slot: Option<String>,
-    /// Remove only what `run --url` created in the database at `--url`, and ignore any configuration file
+    /// Remove only what `run --url` created in the database at `--url`, and ignore any
+    /// configuration file
     #[arg(long, requires = "url")]
     trial: bool,
     /// Disconnect a running relay and discard undelivered events
@@ -56,8 +59,9 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
-    // If there is no configuration file, `--url` with `--slot` implies `--trial`. If there is one, `--slot` instead names a relay
-    // in the configured database, and `--url` is the administrator's login.
+    // If there is no configuration file, `--url` with `--slot` implies `--trial`. If there is one,
+    // `--slot` instead names a relay in the configured database, and `--url` is the
+    // administrator's login.
     let is_trial =
         arguments.trial || (arguments.slot.is_some() && arguments.config.is_default_file_missing());
     if is_trial && let Some(url) = &arguments.url {
@@ -106,8 +110,8 @@ impl DropArgs {
     }
 }
 
-/// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps. A dry run prints the steps even if
-/// the real drop would be refused, and fails afterwards.
+/// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps. A dry
+/// run prints the steps even if the real drop would be refused, and fails afterwards.
 async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
     for warning in &plan.warnings {
         print_note(&format!("warning: {warning}"));
@@ -116,7 +120,8 @@ async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> 
         drop::apply(plan).await?;
     }
     print_steps(&plan.steps, dry_run)?;
-    // A dry run fails here if the real drop would be refused, because the slot is in use or events would be lost.
+    // A dry run fails here if the real drop would be refused, because the slot is in use or events
+    // would be lost.
     plan.check()
 }
 
@@ -124,7 +129,8 @@ async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> 
 fn print_steps(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
     let [drop_verb, stop_verb, keep_verb] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
-    // `DropLocking` is a drop that locks one of the application's tables. The ignored fields are the SQL statements.
+    // `DropLocking` is a drop that locks one of the application's tables. The ignored fields are
+    // the SQL statements.
     let line = |step: &DropStep| match step {
         DropStep::Drop(object, _)
         | DropStep::DropSlot(object, _)

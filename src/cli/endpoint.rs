@@ -1,4 +1,5 @@
-//! Locates the HTTP endpoint of a running relay and fetches its status, for commands such as `status`, `wait` and `parked`.
+//! Locates the HTTP endpoint of a running relay and fetches its status, for commands such as
+//! `status`, `wait` and `parked`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -10,7 +11,8 @@ use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
 use crate::service::status::{ProblemTracker, StatusSnapshot, list_attention};
 
-/// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults if there is none.
+/// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults
+/// if there is none.
 pub(super) fn relay_at_url(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
     let tls = config
         .and_then(|it| it.http_tls.as_ref())
@@ -19,10 +21,12 @@ pub(super) fn relay_at_url(url: &str, config: Option<&Config>) -> Result<RelayPe
     Ok(RelayPeer { url: validate_url(url)?, credentials: None, tls })
 }
 
-/// Returns a client for the relay at this configuration's `http.listen` address. Fails if that is `off`.
+/// Returns a client for the relay at this configuration's `http.listen` address. Fails if that is
+/// `off`.
 pub(super) fn configured_relay(config: &Config) -> Result<RelayPeer, Failure> {
     match config.http_listen {
-        // `local_connect_address` replaces a wildcard address, such as `0.0.0.0`, with the loopback address.
+        // `local_connect_address` replaces a wildcard address, such as `0.0.0.0`, with the loopback
+        // address.
         Some(listen) => relay_at_url(
             &format!("{}://{}", config.http_scheme(), local_connect_address(listen)),
             Some(config),
@@ -32,18 +36,21 @@ pub(super) fn configured_relay(config: &Config) -> Result<RelayPeer, Failure> {
     }
 }
 
-/// Checks that the value of `--url` is an HTTP or HTTPS URL, and returns it without trailing slashes.
+/// Checks that the value of `--url` is an HTTP or HTTPS URL, and returns it without trailing
+/// slashes.
 fn validate_url(url: &str) -> Result<String, Failure> {
     if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
         return Ok(url.trim_end_matches('/').to_owned());
     }
-    // Do not print a value that looks like a database's connection string, because it may contain a password.
+    // Do not print a value that looks like a database's connection string, because it may contain a
+    // password.
     let option = if url.contains(['@', '=']) { "--url".to_owned() } else { format!("--url {url}") };
     Err(Failure::configuration(format!("`{option}` does not begin with `http://` or `https://`"))
         .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
 }
 
-/// Fetches `/status`. Returns both the complete JSON document, and the parsed fields that this version knows.
+/// Fetches `/status`. Returns both the complete JSON document, and the parsed fields that this
+/// version knows.
 pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnapshot), Failure> {
     let url = &peer.url;
     let response = peer.get("/status").await.map_err(|error| request_failure(url, error))?;
@@ -63,7 +70,8 @@ pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnaps
         .fix(wrong_address_fix)
     })?;
 
-    // Older relays do not list their problems or what needs attention, so derive those from the rest of the status.
+    // Older relays do not list their problems or what needs attention, so derive those from the
+    // rest of the status.
     if document.get("problems").is_none() {
         status.problems = ProblemTracker::default().update(&status);
     }

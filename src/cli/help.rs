@@ -1,6 +1,8 @@
-//! Groups the commands by task in `pgoutbox --help`, because clap has only one heading for subcommands.
+//! Groups the commands by task in `pgoutbox --help`, because clap has only one heading for
+//! subcommands.
 //!
-//! The names and descriptions come from the parser. A command that no group names is listed last, so none can be omitted.
+//! The names and descriptions come from the parser. A command that no group names is listed last,
+//! so none can be omitted.
 
 use clap::Command;
 

@@ -1,6 +1,8 @@
-//! Compares the relay that answers at an HTTP address with the relay that a configuration file describes.
+//! Compares the relay that answers at an HTTP address with the relay that a configuration file
+//! describes.
 //!
-//! All relays listen on the same port by default, so the one that answers may belong to another file.
+//! All relays listen on the same port by default, so the one that answers may belong to another
+//! file.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -17,11 +19,13 @@ struct RelayIdentity {
     group: Option<String>,
     /// The replication slot in use, which differs for each shard. A polling relay has none.
     slot: Option<String>,
-    /// The configured database and `slot` setting, which all shards share. Relays before version 0.7.0 do not report them.
+    /// The configured database and `slot` setting, which all shards share. Relays before version
+    /// 0.7.0 do not report them.
     source: Option<SourceIdentity>,
 }
 
-/// How the answering relay differs from the configured one. The text is a phrase such as "has slot `a`, but …".
+/// How the answering relay differs from the configured one. The text is a phrase such as "has slot
+/// `a`, but …".
 enum Mismatch {
     /// Its slot or group differs, so it uses other stored state and is another relay.
     Certain(String),
@@ -29,7 +33,8 @@ enum Mismatch {
     Possible(String),
 }
 
-/// The identity that the configured relay should report. Its fields correspond to those of [`RelayIdentity`].
+/// The identity that the configured relay should report. Its fields correspond to those of
+/// [`RelayIdentity`].
 #[derive(Clone, Debug)]
 pub(super) struct ExpectedRelay {
     name: String,
@@ -50,7 +55,8 @@ impl ExpectedRelay {
         }
     }
 
-    /// Fails if `status`, the answer from the configured address `url`, is certainly that of another relay.
+    /// Fails if `status`, the answer from the configured address `url`, is certainly that of
+    /// another relay.
     pub(super) fn refuse_other_relay(&self, url: &str, status: &Value) -> Result<(), Failure> {
         let Some(Mismatch::Certain(difference)) = self.mismatch(status) else { return Ok(()) };
         let message = format!("another relay answers at `{url}`: it {difference}");
@@ -59,7 +65,8 @@ impl ExpectedRelay {
         ))
     }
 
-    /// Compares a `/status` document with the configuration. Returns `None` if it is unreadable, or nothing differs.
+    /// Compares a `/status` document with the configuration. Returns `None` if it is unreadable, or
+    /// nothing differs.
     fn mismatch(&self, status: &Value) -> Option<Mismatch> {
         let actual = RelayIdentity::deserialize(status).ok()?;
         if actual.group != self.group {
@@ -79,7 +86,8 @@ impl ExpectedRelay {
                     expected_slot,
                 )));
             }
-            // A relay before version 0.7.0 reports only the slot that it reads, which must then be the slot of a configured shard.
+            // A relay before version 0.7.0 reports only the slot that it reads, which must then be
+            // the slot of a configured shard.
             (None, Some(slot)) if expected_slot.is_some() && !self.slots.contains(slot) => {
                 return Some(Mismatch::Certain(describe_difference(
                     "slot",
@@ -109,7 +117,8 @@ impl ExpectedRelay {
         None
     }
 
-    /// Returns a warning for any mismatch, certain or possible. It is for commands that go on to use the relay at `url` despite one.
+    /// Returns a warning for any mismatch, certain or possible. It is for commands that go on to
+    /// use the relay at `url` despite one.
     pub(super) fn mismatch_warning(&self, url: &str, status: &Value) -> Option<String> {
         let (Mismatch::Certain(difference) | Mismatch::Possible(difference)) =
             self.mismatch(status)?;

@@ -1,7 +1,8 @@
-//! Implements `pgoutbox import`, which converts a Debezium connector's configuration to one for pgoutbox.
+//! Implements `pgoutbox import`, which converts a Debezium connector's configuration to one for
+//! pgoutbox.
 //!
-//! The YAML goes to standard output. A summary of the assumptions, and of the differences that consumers would see, goes to
-//! standard error. The conversion itself is in `admin::import`.
+//! The YAML goes to standard output. A summary of the assumptions, and of the differences that
+//! consumers would see, goes to standard error. The conversion itself is in `admin::import`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -33,20 +34,23 @@ pub(super) struct ImportArgs {
 enum OtherRelay {
     /// Convert a Debezium connector that uses the outbox EventRouter
     ///
-    /// Prints a configuration that keeps the record format where possible. Assumptions and differences for
-    /// consumers are listed on standard error. Passwords are not copied, and scripts are not executed.
+    /// Prints a configuration that keeps the record format where possible. Assumptions and
+    /// differences for consumers are listed on standard error. Passwords are not copied, and
+    /// scripts are not executed.
     #[command(after_help = EXAMPLES)]
     Debezium(DebeziumArgs),
 }
 
 #[derive(Debug, Args)]
 struct DebeziumArgs {
-    /// Connector as JSON, YAML, properties, environment variables, a script or ksqlDB SQL; `-` reads standard input
+    /// Connector as JSON, YAML, properties, environment variables, a script or ksqlDB SQL; `-`
+    /// reads standard input
     file: PathBuf,
     /// Connector to import from a file with several, by name or number
     #[arg(long, value_name = "NAME")]
     connector: Option<String>,
-    /// Kafka Connect worker's properties, environment variables, compose file or Strimzi KafkaConnect
+    /// Kafka Connect worker's properties, environment variables, compose file or Strimzi
+    /// KafkaConnect
     #[arg(long, value_name = "FILE")]
     worker: Option<PathBuf>,
     /// Worker's key converter: string, json, json-with-schema, bytes, avro, protobuf or a class
@@ -61,7 +65,8 @@ struct DebeziumArgs {
     /// Set a connector option, or remove it with an empty value; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     set: Vec<(String, String)>,
-    /// Exit with code 1 and print no configuration if consumers would see a difference, or if a converter is unknown
+    /// Exit with code 1 and print no configuration if consumers would see a difference, or if a
+    /// converter is unknown
     #[arg(long)]
     strict: bool,
     /// Let `--strict` pass despite the differences with this name; repeatable
@@ -94,7 +99,8 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
         overrides: &arguments.set,
     })?;
 
-    // A *difference* is a way in which the relay's records would differ from Debezium's. Look up the kinds that `--accept` names.
+    // A *difference* is a way in which the relay's records would differ from Debezium's. Look up
+    // the kinds that `--accept` names.
     let mut accepted = Vec::new();
     for (kind, name) in DifferenceKind::ALL {
         if arguments.accept.iter().any(|given| given == name) {

@@ -1,8 +1,10 @@
-//! Implements `pgoutbox init`, which sets up the database for a relay or prints the statements that would do so.
+//! Implements `pgoutbox init`, which sets up the database for a relay or prints the statements that
+//! would do so.
 //!
-//! Two further forms of the command print a starter configuration (`--example`), and create an *inbox* (`--inbox`), the table
-//! with which a consumer deduplicates events. `run --init` and `reshard` share this module's progress output.
-//! [`ignored`] warns about the options that have no effect in the chosen form.
+//! Two further forms of the command print a starter configuration (`--example`), and create an
+//! *inbox* (`--inbox`), the table with which a consumer deduplicates events. `run --init` and
+//! `reshard` share this module's progress output. [`ignored`] warns about the options that have no
+//! effect in the chosen form.
 
 mod ignored;
 
@@ -62,7 +64,8 @@ pub(super) struct InitArgs {
     /// Print the SQL or CQL instead of running it, without connecting
     #[arg(long, conflicts_with_all = ["url", "share_publication", "existing", "existing_where"], help_heading = SQL)]
     print: bool,
-    /// With `--print`: print only the outbox tables, as SQL that a migration tool can run in its transaction
+    /// With `--print`: print only the outbox tables, as SQL that a migration tool can run in its
+    /// transaction
     #[arg(long, requires = "print", conflicts_with_all = ["url", "inbox", "example", "prune", "share_publication", "existing", "existing_where"], help_heading = SQL)]
     migration: bool,
     /// With `--migration`: print only the schedule tables, for outbox tables that exist
@@ -71,7 +74,8 @@ pub(super) struct InitArgs {
     /// Only print a commented configuration for the database at `--url`
     #[arg(long, group = "direct", requires = "url", conflicts_with_all = ["config", "print"], help_heading = EXAMPLE)]
     example: bool,
-    /// Only create an inbox table for consumer deduplication; with `--url`, no configuration file is needed
+    /// Only create an inbox table for consumer deduplication; with `--url`, no configuration file
+    /// is needed
     #[arg(long, conflicts_with_all = NOT_FOR_INBOX, help_heading = INBOX)]
     inbox: bool,
     /// Grant this role access to the inbox
@@ -89,13 +93,15 @@ const NOT_FOR_INBOX: [&str; 6] =
 /// The arguments that become [`InitOptions`].
 #[derive(Debug, Args)]
 struct SetupArgs {
-    /// Connect with this PostgreSQL URL of an administrator, and grant the configured role the privileges that `run` needs
+    /// Connect with this PostgreSQL URL of an administrator, and grant the configured role the
+    /// privileges that `run` needs
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)), help_heading = SETUP)]
     url: Option<Secret>,
     /// Create the configured outbox table if it does not exist
     #[arg(long, help_heading = SETUP)]
     create_table: bool,
-    /// Create the table with daily partitions, which the relay creates in advance and drops after `retention`
+    /// Create the table with daily partitions, which the relay creates in advance and drops after
+    /// `retention`
     #[arg(long, requires = "create_table", help_heading = SETUP)]
     partitioned: bool,
     /// Add a NOTIFY trigger to each table to wake the relay on commit (`mode: table` only)
@@ -104,7 +110,8 @@ struct SetupArgs {
     /// Allow using a publication that another relay also reads
     #[arg(long, help_heading = SETUP)]
     share_publication: bool,
-    /// Forget tables and row filters that are no longer configured; unpublished rows of those tables are not sent
+    /// Forget tables and row filters that are no longer configured; unpublished rows of those
+    /// tables are not sent
     #[arg(long, conflicts_with_all = ["print", "inbox"], help_heading = SETUP)]
     prune: bool,
     /// Maximum time that slot creation waits for open transactions
@@ -116,8 +123,8 @@ struct SetupArgs {
     /// How to handle rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT", help_heading = ROWS)]
     existing: Option<ExistingRowsAction>,
-    /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
-    /// the table's `mark` column, otherwise all rows]
+    /// SQL condition that selects the rows to backfill [default: rows that are unsent according to
+    /// `processed_at` or the table's `mark` column, otherwise all rows]
     #[arg(long, value_name = "CONDITION", help_heading = ROWS)]
     existing_where: Option<String>,
 }
@@ -135,7 +142,8 @@ impl SetupArgs {
             backfill: self.existing.map(|existing| existing == ExistingRowsAction::Send),
             existing_where: self.existing_where,
             skips_countdown: self.yes,
-            // An operator has run this command and can be asked questions, unlike with an unattended `run --init`.
+            // An operator has run this command and can be asked questions, unlike with an
+            // unattended `run --init`.
             is_manual: true,
             // Report every step, not only the changes and warnings.
             is_brief: false,
@@ -143,7 +151,8 @@ impl SetupArgs {
     }
 }
 
-// The values of `--existing`, which decides about the rows that are in a table before the relay first reads it.
+// The values of `--existing`, which decides about the rows that are in a table before the relay
+// first reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ExistingRowsAction {
     /// Backfill them in insertion order before new events
@@ -185,7 +194,8 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         let discovery =
             DiscoveredSetup::discover(direct, url, setup.create_table, Purpose::ExampleFile);
         let discovered = runtime()?.block_on(discovery)?;
-        // This warns if the payload column only refers to large objects, or if a relay with the generated name already exists.
+        // This warns if the payload column only refers to large objects, or if a relay with the
+        // generated name already exists.
         discovered.warn_about_file();
         write(&mut out, &discovered.example_file())?;
         return Ok(ExitCode::SUCCESS);
@@ -194,8 +204,9 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
     // The columns of the outbox tables are unknown, because the command has not connected yet.
     let known_columns = [];
-    // Warn of likely mistakes in the file now. `init` is usually the first command to read the file, and a later error, such as a
-    // failed login, would not point to the mistake that caused it.
+    // Warn of likely mistakes in the file now. `init` is usually the first command to read the
+    // file, and a later error, such as a failed login, would not point to the mistake that
+    // caused it.
     for warning in validate::warnings(&config, &known_columns) {
         write(&mut io::stderr(), &format!("{warning}\n"))?;
     }
@@ -215,7 +226,8 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     } else {
         let runtime = runtime()?;
         if let Some(config) = config.postgres() {
-            // Warn if the administrator's `--url` leads to another server than the configuration does.
+            // Warn if the administrator's `--url` leads to another server than the configuration
+            // does.
             let url = options.url.as_ref();
             runtime.block_on(warn_of_other_server(&config, url, options.skips_countdown));
         }
@@ -270,15 +282,17 @@ impl InitObserver for ConsoleObserver<'_> {
         self.confirm(&found, "Backfill them before sending new events?")
     }
 
-    /// Asks whether to reset and send the rows that `rows` describes. Their status column has a value, such as `RETRY`, that is neither
-    /// the configured `unsent` value nor the `sent` value.
+    /// Asks whether to reset and send the rows that `rows` describes. Their status column has a
+    /// value, such as `RETRY`, that is neither the configured `unsent` value nor the `sent`
+    /// value.
     fn confirm_reset(&mut self, rows: &str) -> Result<bool, Failure> {
         self.confirm(rows, "Set them to the `unsent` value, and send all unsent rows?")
     }
 }
 
 impl ConsoleObserver<'_> {
-    /// Reports what was `found`, and asks a question whose default is no. Without a terminal, it only returns `false`.
+    /// Reports what was `found`, and asks a question whose default is no. Without a terminal, it
+    /// only returns `false`.
     fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
         if !prompt::can_ask(&io::stdout()) {
             return Ok(false);

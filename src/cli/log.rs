@@ -1,6 +1,8 @@
-//! Sets up the process's logging on standard error, as text on a terminal and as JSON lines otherwise.
+//! Sets up the process's logging on standard error, as text on a terminal and as JSON lines
+//! otherwise.
 //!
-//! Logs must never contain payloads or secrets, so the libraries that would log them are silenced at every level.
+//! Logs must never contain payloads or secrets, so the libraries that would log them are silenced
+//! at every level.
 //!
 //! `moved` keeps the earlier paths of modules working in a log filter.
 
@@ -23,18 +25,21 @@ use self::hint::WithHint;
 use self::moved::{WithReleasedTarget, with_current_paths};
 use crate::primitives::failure::Failure;
 
-/// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid value is an error.
+/// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid
+/// value is an error.
 const FILTER_VARIABLE: &str = "PGOUTBOX_LOG";
 
-/// This is used if `PGOUTBOX_LOG` is not set. It may be meant for other programs, so an invalid value is ignored.
+/// This is used if `PGOUTBOX_LOG` is not set. It may be meant for other programs, so an invalid
+/// value is ignored.
 const FALLBACK_FILTER_VARIABLE: &str = "RUST_LOG";
 
-/// The crates that a filter may name as a bare word, without a level or `::`. Any other word that is not a level is rejected.
-/// It is most likely a misspelled level, and `EnvFilter` would take it for a crate and log nothing else.
+/// The crates that a filter may name as a bare word, without a level or `::`. Any other word that
+/// is not a level is rejected. It is most likely a misspelled level, and `EnvFilter` would take it
+/// for a crate and log nothing else.
 const KNOWN_CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hyper"];
 
-/// The prefixes of the targets that are never logged, whatever the filter says. These libraries return their problems as
-/// errors, and their logs can leak data:
+/// The prefixes of the targets that are never logged, whatever the filter says. These libraries
+/// return their problems as errors, and their logs can leak data:
 ///
 /// - lapin logs returned messages with their payloads, and the login at `trace`.
 /// - The NATS and Cassandra clients can also log payloads or logins.
@@ -45,8 +50,9 @@ const SILENCED_TARGETS: [&str; 6] =
 
 /// Installs the global subscriber. Fails if `PGOUTBOX_LOG` is invalid.
 ///
-/// The default level is `info`, but `warn` where a person reads the command's own output instead: for a trial on a terminal,
-/// and for the text report of `pgoutbox check`. The latter also logs as text without a terminal.
+/// The default level is `info`, but `warn` where a person reads the command's own output instead:
+/// for a trial on a terminal, and for the text report of `pgoutbox check`. The latter also logs as
+/// text without a terminal.
 pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Failure> {
     let is_terminal = io::stderr().is_terminal();
     let default_level =
@@ -64,24 +70,27 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
             .unwrap_or_else(|| EnvFilter::new(default_level)),
     };
 
-    // Adding `lapin=off` to the filter would not be enough, because a user's more specific `lapin::channel=trace` would override it.
-    // A separate layer cannot be overridden.
+    // Adding `lapin=off` to the filter would not be enough, because a user's more specific
+    // `lapin::channel=trace` would override it. A separate layer cannot be overridden.
     let silencing_layer = filter_fn(|metadata| {
         !SILENCED_TARGETS.iter().any(|prefix| metadata.target().starts_with(prefix))
     });
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        // Otherwise a failed write to standard error would be reported on standard error, which panics.
+        // Otherwise a failed write to standard error would be reported on standard error, which
+        // panics.
         .log_internal_errors(false);
     let installation = if is_terminal || prints_check_report {
         let builder = if is_terminal { builder } else { builder.with_ansi(false) };
-        // `EscapedFields` escapes unprintable characters, so that logged text cannot control the terminal.
+        // `EscapedFields` escapes unprintable characters, so that logged text cannot control the
+        // terminal.
         builder.fmt_fields(EscapedFields).finish().with(silencing_layer).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
-        // Two wrappers keep operators' saved log searches working. `WithReleasedTarget` logs a moved module under its earlier path, and
-        // `WithHint` copies the field `fix` to its deprecated name `hint`. `EscapedJson` then escapes unprintable characters.
+        // Two wrappers keep operators' saved log searches working. `WithReleasedTarget` logs a
+        // moved module under its earlier path, and `WithHint` copies the field `fix` to its
+        // deprecated name `hint`. `EscapedJson` then escapes unprintable characters.
         json.map_event_format(|json| EscapedJson(WithHint(WithReleasedTarget(json))))
             .finish()
             .with(silencing_layer)
@@ -92,7 +101,8 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
     Ok(())
 }
 
-/// Parses the value of `PGOUTBOX_LOG`, and translates the earlier paths of moved modules to their current ones.
+/// Parses the value of `PGOUTBOX_LOG`, and translates the earlier paths of moved modules to their
+/// current ones.
 fn parse_filter(text: &str) -> Result<EnvFilter, Failure> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     for part in &parts {

@@ -1,7 +1,8 @@
 //! Generates man pages and shell completions from the clap definition of the command line.
 //!
-//! `make install` and `make dist` call this as `pgoutbox write-manual DIRECTORY`. That command is recognized before clap
-//! parses the arguments, so it appears neither in `--help` nor in the generated files.
+//! `make install` and `make dist` call this as `pgoutbox write-manual DIRECTORY`. That command is
+//! recognized before clap parses the arguments, so it appears neither in `--help` nor in the
+//! generated files.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,7 +15,8 @@ use crate::primitives::failure::Failure;
 
 const HIDDEN_COMMAND: &str = "write-manual";
 
-/// Returns the directory if the process's arguments are `PROGRAM write-manual DIRECTORY`, and otherwise `None`.
+/// Returns the directory if the process's arguments are `PROGRAM write-manual DIRECTORY`, and
+/// otherwise `None`.
 pub(super) fn requested_directory(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Option<PathBuf> {
@@ -25,7 +27,8 @@ pub(super) fn requested_directory(
     arguments.next().map(PathBuf::from)
 }
 
-/// Writes the man pages and completions to their standard locations below `share_directory`, such as `/usr/share`.
+/// Writes the man pages and completions to their standard locations below `share_directory`, such
+/// as `/usr/share`.
 pub(super) fn write(share_directory: &Path, command: &clap::Command) -> Result<(), Failure> {
     let written = write_man_pages(&share_directory.join("man/man1"), command)
         .and_then(|()| write_completions(share_directory, command));
@@ -59,7 +62,8 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    /// Lists the paths of `command` and all its subcommands, such as `["pgoutbox", "parked", "list"]`.
+    /// Lists the paths of `command` and all its subcommands, such as `["pgoutbox", "parked",
+    /// "list"]`.
     fn command_paths(command: &clap::Command, parent_path: &[String]) -> Vec<Vec<String>> {
         let words = [parent_path, &[command.get_name().to_owned()]].concat();
         let descendants = command.get_subcommands().flat_map(|child| command_paths(child, &words));

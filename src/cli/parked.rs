@@ -1,10 +1,13 @@
-//! Implements `pgoutbox parked`, which lists, shows, retries and skips the events that could not be delivered.
+//! Implements `pgoutbox parked`, which lists, shows, retries and skips the events that could not be
+//! delivered.
 //!
-//! Events are read from the parking table. A retry or skip is sent to the running relay instead, because only the relay knows
-//! which events it holds in memory, and it applies the change immediately, without a restart.
+//! Events are read from the parking table. A retry or skip is sent to the running relay instead,
+//! because only the relay knows which events it holds in memory, and it applies the change
+//! immediately, without a restart.
 //!
-//! Each subcommand receives its `relay_client` as a `Result`, which is an error if the relay has no usable HTTP address. That error
-//! fails a retry or a skip, but not a command that only reads the table.
+//! Each subcommand receives its `relay_client` as a `Result`, which is an error if the relay has no
+//! usable HTTP address. That error fails a retry or a skip, but not a command that only reads the
+//! table.
 //!
 //! - `filter_args` has the options that select events.
 //! - `event` formats one event, and `summary` the table with one row per blocked key.
@@ -43,7 +46,8 @@ const PAGE_SIZE: usize = 1000;
 /// How many events a dry run prints.
 const MAX_PREVIEW_EVENTS: usize = 50;
 
-/// The states of the events that still await a delivery or an operator's decision, which are all but the skipped ones.
+/// The states of the events that still await a delivery or an operator's decision, which are all
+/// but the skipped ones.
 const UNRESOLVED_STATES: [ParkedState; 3] =
     [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
 
@@ -91,8 +95,9 @@ pub(super) struct ParkedArgs {
 enum ParkedCommand {
     /// List parked events and their causes.
     ///
-    /// On a terminal, prints a table with one row per blocked ordering key. Lists individual events, oldest first,
-    /// if the output is redirected or with --events, --id, --key, --after, --skipped or --json.
+    /// On a terminal, prints a table with one row per blocked ordering key. Lists individual
+    /// events, oldest first, if the output is redirected or with --events, --id, --key,
+    /// --after, --skipped or --json.
     #[command(after_help = LIST_EXAMPLES)]
     List(ListArgs),
     /// Show one parked event: its row, the cause and the fix.
@@ -105,8 +110,9 @@ enum ParkedCommand {
     Retry(RetryArgs),
     /// Skip parked events, so that later events with the same ordering key are delivered.
     ///
-    /// Skipped events stay in `pgoutbox.parked` with the user and the reason. Select events with --id or --cause.
-    /// --table, --key and --to also skip deliverable events that are waiting behind a rejected one, so use --dry-run first.
+    /// Skipped events stay in `pgoutbox.parked` with the user and the reason. Select events with
+    /// --id or --cause. --table, --key and --to also skip deliverable events that are waiting
+    /// behind a rejected one, so use --dry-run first.
     #[command(after_help = SKIP_EXAMPLES)]
     Skip(SkipArgs),
 }
@@ -243,8 +249,9 @@ async fn list(
         return print(empty_message).map_err(output_failure);
     }
     let has_more = found.len() > count;
-    // Cut the page to `count` events. Events of different shards can have the same place, and the next page starts after the last event's
-    // place, so `truncate_page` keeps all events with that place, even beyond `count`.
+    // Cut the page to `count` events. Events of different shards can have the same place, and the
+    // next page starts after the last event's place, so `truncate_page` keeps all events with
+    // that place, even beyond `count`.
     truncate_page(&mut found, count);
     print_events(&found, json)?;
     if has_more && let Some(last) = found.last() {
@@ -277,7 +284,8 @@ async fn retry(
     RetryArgs { chosen: selection, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        // Warn if the endpoint may belong to another relay than the configured one. A countdown then lets the operator cancel.
+        // Warn if the endpoint may belong to another relay than the configured one. A countdown
+        // then lets the operator cancel.
         let skips_countdown = yes || dry_run;
         relay_client.warn_of_other_relay(skips_countdown).await;
     }
@@ -306,7 +314,8 @@ async fn skip(
     SkipArgs { chosen: selection, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        // Warn if the endpoint may belong to another relay than the configured one. A countdown then lets the operator cancel.
+        // Warn if the endpoint may belong to another relay than the configured one. A countdown
+        // then lets the operator cancel.
         let skips_countdown = yes || dry_run;
         relay_client.warn_of_other_relay(skips_countdown).await;
     }
@@ -355,12 +364,12 @@ async fn blocked_keys(
     table: &ParkedTable,
     mut filter: ParkedFilter,
 ) -> Result<BlockedKeys, Failure> {
-    // `--cause` is applied to whole keys after grouping. In the query, it would omit the events that only wait behind a
-    // rejected one, because those have no error code.
+    // `--cause` is applied to whole keys after grouping. In the query, it would omit the events
+    // that only wait behind a rejected one, because those have no error code.
     let mut keys = BlockedKeys::with_cause(filter.cause.take());
     let mut after = None;
-    // A filter without conditions selects nothing unless `all` is set, and `--cause` may have been the only condition.
-    // Any other conditions still apply.
+    // A filter without conditions selects nothing unless `all` is set, and `--cause` may have been
+    // the only condition. Any other conditions still apply.
     filter.all = true;
     loop {
         let found = table.find(&filter, &UNRESOLVED_STATES, after, PAGE_SIZE).await?;
@@ -375,7 +384,8 @@ async fn blocked_keys(
     }
 }
 
-/// Carries out a dry run. It prints the first selected events, and then their total after `action`, such as "would skip".
+/// Carries out a dry run. It prints the first selected events, and then their total after `action`,
+/// such as "would skip".
 async fn preview(
     config: &Config,
     relay_client: Result<RelayClient, Failure>,
@@ -410,7 +420,8 @@ async fn preview(
     )
 }
 
-/// Prints each event as a line of JSON or a block of text. The text shows each distinct fix only once.
+/// Prints each event as a line of JSON or a block of text. The text shows each distinct fix only
+/// once.
 fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure> {
     let mut screen = Screen::scrolling();
     let tables: HashSet<_> = events.iter().map(|it| (&it.schema, &it.table)).collect();
@@ -436,7 +447,8 @@ fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure
     Ok(())
 }
 
-/// Prints a command's last line, such as "skipped: 3 events with 2 keys". Fails if no event was selected.
+/// Prints a command's last line, such as "skipped: 3 events with 2 keys". Fails if no event was
+/// selected.
 fn print_totals(
     ParkedAnswer { events, keys, .. }: ParkedAnswer,
     action: &str,
@@ -467,8 +479,9 @@ pub(super) fn current_user_name() -> String {
     name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }
 
-/// Identifies the parked events that wait behind one another, as `[sink, schema, table, ordering key, event ID]`.
-/// The ID is set only for an event without an ordering key, because such an event waits alone.
+/// Identifies the parked events that wait behind one another, as `[sink, schema, table, ordering
+/// key, event ID]`. The ID is set only for an event without an ordering key, because such an event
+/// waits alone.
 type QueueIdentity = [Option<String>; 5];
 
 fn queue_identity(event: &ParkedEventSummary) -> QueueIdentity {

@@ -1,7 +1,8 @@
 //! Implements `pgoutbox pause` and `pgoutbox resume`.
 //!
-//! `admin::pause` stores the change in the database, and waits for the relays. Their HTTP endpoints are optional here. They serve
-//! only to estimate when parking fills, to count the events in doubt, and to explain a timeout.
+//! `admin::pause` stores the change in the database, and waits for the relays. Their HTTP endpoints
+//! are optional here. They serve only to estimate when parking fills, to count the events in doubt,
+//! and to explain a timeout.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -175,8 +176,8 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
     (count > 0).then(|| format!("{events} may still arrive at sink `{sink}` during the pause"))
 }
 
-/// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command does not wait for such a relay,
-/// whose status therefore has no count of the events in doubt.
+/// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command
+/// does not wait for such a relay, whose status therefore has no count of the events in doubt.
 fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
     let has_lost_session = relay.reconnects > 0
         && matches!(relay.state, State::Starting { .. } | State::Halted { .. });
@@ -192,7 +193,8 @@ fn parking_warning(statuses: &[StatusSnapshot], length: Option<Duration>) -> Opt
     Some(format!("parking fills in about {}; other sinks then stop", show_seconds(seconds.ceil())))
 }
 
-/// Extrapolates the average rate of the paused sinks. Returns `None` if their events are not expected to be parked.
+/// Extrapolates the average rate of the paused sinks. Returns `None` if their events are not
+/// expected to be parked.
 fn seconds_until_parking_fills(status: &StatusSnapshot) -> Option<f64> {
     let relay = &status.relay;
     let paused_sinks = relay.sinks.iter().filter(|sink| relay.is_paused(&sink.name));

@@ -2,8 +2,9 @@
 //!
 //! Every command uses these functions, so that all questions accept the same answers.
 //!
-//! Do not add a question to an existing command. A user's script that runs under a pseudo-terminal looks like a person, and would
-//! wait for the answer forever. Use [`warn_and_count_down`] instead, which continues without an answer.
+//! Do not add a question to an existing command. A user's script that runs under a pseudo-terminal
+//! looks like a person, and would wait for the answer forever. Use [`warn_and_count_down`] instead,
+//! which continues without an answer.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::thread::sleep;
@@ -64,8 +65,9 @@ fn read_answer(
     }
 }
 
-/// Prints `warning` on standard error. If that is a terminal, this then blocks for [`COUNTDOWN_SECONDS`] so that the user can press Ctrl-C.
-/// Callers set `skips_countdown` for `--yes`, and when the command will change nothing.
+/// Prints `warning` on standard error. If that is a terminal, this then blocks for
+/// [`COUNTDOWN_SECONDS`] so that the user can press Ctrl-C. Callers set `skips_countdown` for
+/// `--yes`, and when the command will change nothing.
 ///
 /// Call it before the command changes anything or installs a signal handler, because it relies on
 /// SIGINT ending the process.
@@ -89,7 +91,8 @@ pub(super) fn warn_and_count_down(warning: &str, skips_countdown: bool) {
 mod tests {
     use super::*;
 
-    /// Asks a question with `typed` as the input. Returns the answer and everything that was printed.
+    /// Asks a question with `typed` as the input. Returns the answer and everything that was
+    /// printed.
     fn answer(typed: &str, default: Answer) -> (Answer, String) {
         let mut screen = Vec::new();
         let answer = read_answer(&mut typed.as_bytes(), &mut screen, "Send?", default).unwrap();

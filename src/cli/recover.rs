@@ -1,7 +1,8 @@
-//! Implements `pgoutbox recover`, which requests a backfill of unprocessed rows, usually after the slot was lost.
+//! Implements `pgoutbox recover`, which requests a backfill of unprocessed rows, usually after the
+//! slot was lost.
 //!
-//! For each selected shard, the command plans the recovery, warns if it skips or repeats events, and stores the request. The
-//! relay then carries it out.
+//! For each selected shard, the command plans the recovery, warns if it skips or repeats events,
+//! and stores the request. The relay then carries it out.
 
 use std::process::ExitCode;
 
@@ -38,7 +39,8 @@ pub(super) struct RecoverArgs {
     /// Connect with this administrator URL instead of the relay's role
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
-    /// Backfill all rows not visible in this `pg_snapshot`, instead of those not known to be published
+    /// Backfill all rows not visible in this `pg_snapshot`, instead of those not known to be
+    /// published
     #[arg(long, value_name = "SNAPSHOT", group = "start", conflicts_with = "skip")]
     from: Option<String>,
     /// Backfill all rows, including those that were delivered or skipped
@@ -53,11 +55,14 @@ pub(super) struct RecoverArgs {
     /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]
     skip: bool,
-    /// With `--skip`, also skip parked events, delete scheduled ones and end a resend, as for a staging copy
-    // clap waives `requires` if another option conflicts with `--skip`, so those conflicts are repeated here.
+    /// With `--skip`, also skip parked events, delete scheduled ones and end a resend, as for a
+    /// staging copy
+    // clap waives `requires` if another option conflicts with `--skip`, so those conflicts are
+    // repeated here.
     #[arg(long, requires = "skip", conflicts_with_all = ["from", "all", "condition", "tables"])]
     discard_pending: bool,
-    /// Keep the stored progress after a manual edit of `pgoutbox.relay`; never use it on a restored dump
+    /// Keep the stored progress after a manual edit of `pgoutbox.relay`; never use it on a
+    /// restored dump
     #[arg(long)]
     accept: bool,
     /// Exclude the event with this ID from the backfill; can be repeated
@@ -90,7 +95,8 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
         let plan = runtime.block_on(recover::plan(shard, arguments.options()))?;
         if let Some(warning) = arguments.warning(&plan) {
             prompt::warn_and_count_down(&warning, skips_countdown);
-            // The user has now had time to cancel, so the warnings for the remaining shards need no countdown.
+            // The user has now had time to cancel, so the warnings for the remaining shards need no
+            // countdown.
             skips_countdown = true;
         }
         runtime.block_on(arguments.apply_and_print(shard, plan))?;
@@ -116,8 +122,8 @@ impl RecoverArgs {
         }
     }
 
-    /// Returns a warning if the recovery skips undelivered events, or repeats delivered ones. A dry run needs none, because it
-    /// only prints the plan.
+    /// Returns a warning if the recovery skips undelivered events, or repeats delivered ones. A dry
+    /// run needs none, because it only prints the plan.
     fn warning(&self, plan: &RecoverPlan<'_>) -> Option<String> {
         if self.dry_run {
             return None;
@@ -131,7 +137,8 @@ impl RecoverArgs {
             }
             None => String::new(),
         };
-        // `skipped` describes the unprocessed rows that the recovery records as processed without sending them.
+        // `skipped` describes the unprocessed rows that the recovery records as processed without
+        // sending them.
         if let Some(notice) = &plan.skipped {
             return Some(format!(
                 "relay `{relay}` will not send {}{pending_clause}",
@@ -139,8 +146,9 @@ impl RecoverArgs {
             ));
         }
         if self.skip {
-            // The plan has found no rows to skip, but it sees only the tables. `--skip` also discards the slot's backlog, which may
-            // have logical messages and the events of deleted rows.
+            // The plan has found no rows to skip, but it sees only the tables. `--skip` also
+            // discards the slot's backlog, which may have logical messages and the
+            // events of deleted rows.
             return Some(format!(
                 "relay `{relay}` will discard every event that it has not delivered yet{pending_clause}"
             ));
@@ -165,7 +173,8 @@ impl RecoverArgs {
         let name = plan.slot;
         let unprocessed = &plan.unprocessed;
         let mut lines = Vec::new();
-        // `label` returns the shard's index as text, or `None` if the relay is not split into shards.
+        // `label` returns the shard's index as text, or `None` if the relay is not split into
+        // shards.
         if let Some(index) = config.source.sharding.own_shard.label() {
             lines.push(("shard", index));
         }
@@ -193,8 +202,9 @@ impl RecoverArgs {
         }
         let has_webhook = config.sinks.iter().any(|(_, sink)| matches!(sink, SinkConfig::Http(_)));
         if plan.may_redeliver && has_webhook {
-            // A recovery repeats events with their original `webhook-id` header. A receiver that remembers only recent IDs accepts a
-            // key's old events again, but discards the recent ones as duplicates. The last event that it applies is then an old one.
+            // A recovery repeats events with their original `webhook-id` header. A receiver that
+            // remembers only recent IDs accepts a key's old events again, but discards
+            // the recent ones as duplicates. The last event that it applies is then an old one.
             let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
             lines.push((
                 "warning",
@@ -228,7 +238,8 @@ impl RecoverArgs {
             return print_steps(&lines);
         }
         lines.push(match recover::apply(plan).await? {
-            // This request does not cover the rows that are written between now and the creation of the publication.
+            // This request does not cover the rows that are written between now and the creation of
+            // the publication.
             _ if lacks_publication => {
                 ("next", format!("run `{INIT} --url ADMIN`, and then repeat this command"))
             }

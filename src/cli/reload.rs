@@ -1,7 +1,9 @@
-//! Implements `pgoutbox reload`, which makes a running relay read its configuration file again, and waits for the outcome.
+//! Implements `pgoutbox reload`, which makes a running relay read its configuration file again, and
+//! waits for the outcome.
 //!
-//! The command polls `/status`, which needs no token and so keeps answering when a reload changes `http.token`. Once the
-//! attempt has an outcome, `GET /reload` adds the error, and says whether the relay has read the same text as this command.
+//! The command polls `/status`, which needs no token and so keeps answering when a reload changes
+//! `http.token`. Once the attempt has an outcome, `GET /reload` adds the error, and says whether
+//! the relay has read the same text as this command.
 
 mod delivery;
 
@@ -56,7 +58,8 @@ pub(super) struct ReloadArgs {
     /// HTTP address of the relay, if it is not the file's `http.listen`
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// Send SIGHUP to this relay process instead of an HTTP request; use it after changing the `http` section
+    /// Send SIGHUP to this relay process instead of an HTTP request; use it after changing the
+    /// `http` section
     #[arg(long, value_name = "PID", value_parser = parse_pid)]
     pid: Option<Pid>,
     /// Stop waiting after this timeout; the reload continues
@@ -64,7 +67,8 @@ pub(super) struct ReloadArgs {
     timeout: Duration,
 }
 
-/// Identifies the first attempt that reads the file after this command's request. A later one may replace it.
+/// Identifies the first attempt that reads the file after this command's request. A later one may
+/// replace it.
 #[derive(Clone, Copy)]
 enum AwaitedAttempt {
     Number(u64),
@@ -180,7 +184,8 @@ async fn request_reload(
     Ok(AwaitedAttempt::Number(accepted.attempt))
 }
 
-/// Fails if `status` identifies another relay than the file does. All relays listen on the same port by default.
+/// Fails if `status` identifies another relay than the file does. All relays listen on the same
+/// port by default.
 fn refuse_other_relay(url: &str, status: &Value, access: &RelayAccess) -> Result<(), Failure> {
     for (property, pointer, expected) in [
         ("name", "/name", &access.name),
@@ -245,7 +250,8 @@ async fn poll_progress(peer: &RelayPeer, attempt: AwaitedAttempt, file_digest: &
     let waiting =
         |what: &str| Progress::Waiting(Failure::transient(format!("the relay at `{url}` {what}")));
 
-    // If the reload changes `http.listen` or `http.tls`, the endpoint is unreachable until it has been applied.
+    // If the reload changes `http.listen` or `http.tls`, the endpoint is unreachable until it has
+    // been applied.
     let (document, status) = match fetch_status(peer).await {
         Ok(answer) => answer,
         Err(failure) => return Progress::Waiting(failure),
@@ -277,7 +283,8 @@ async fn poll_progress(peer: &RelayPeer, attempt: AwaitedAttempt, file_digest: &
             let context = "the relay has reloaded, but its file cannot be compared with this one";
             return Progress::Failed(failure.while_doing(context));
         }
-        // After a refusal, the relay still requires its previous token, so only the public part of the outcome is known.
+        // After a refusal, the relay still requires its previous token, so only the public part of
+        // the outcome is known.
         Err(_) => ReloadReport { status: reload, ..ReloadReport::default() },
     };
     if report.status != reload {
@@ -318,7 +325,8 @@ fn refusal_failure(url: &str, report: ReloadReport) -> Failure {
         .fix(report.fix.unwrap_or_else(|| "correct the error, and reload again".to_owned()))
 }
 
-/// Parses a successful response from `/reload`, or returns the error that the relay has sent instead.
+/// Parses a successful response from `/reload`, or returns the error that the relay has sent
+/// instead.
 fn parse_response<T: DeserializeOwned>(
     url: &str,
     response: &Response<Bytes>,
@@ -333,7 +341,8 @@ fn parse_response<T: DeserializeOwned>(
     Err(error.into_failure())
 }
 
-/// Parses the value of `--pid`. It must be positive, because any other number would signal a whole group of processes.
+/// Parses the value of `--pid`. It must be positive, because any other number would signal a whole
+/// group of processes.
 fn parse_pid(text: &str) -> Result<Pid, &'static str> {
     let number = text.parse::<i32>().ok().filter(|number| *number > 0);
     number.and_then(Pid::from_raw).ok_or("expected a process ID")

@@ -1,14 +1,21 @@
-//! Implements `pgoutbox resend`, which asks the relay to send already delivered events again while live delivery continues.
+//! Implements `pgoutbox resend`, which asks the relay to send already delivered events again while
+//! live delivery continues.
 //!
-//! The command counts the selected events, and stores the request in the relay's state (`pgoutbox.relay` in PostgreSQL). The
-//! running relay carries it out, or else the next one that starts. The command only notifies the relay and shows its progress.
+//! The command counts the selected events, and stores the request in the relay's state
+//! (`pgoutbox.relay` in PostgreSQL). The running relay carries it out, or else the next one that
+//! starts. The command only notifies the relay and shows its progress.
 //!
-//! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A plan's *forecast* routes the selected events without sending them. It predicts how many can be sent, and how many will be omitted, for example because no route matches them.
+//! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A
+//! plan's *forecast* routes the selected events without sending them. It predicts how many can be
+//! sent, and how many will be omitted, for example because no route matches them.
 //!
-//! - `redirect` defines the options that divert the events from their routed destinations, such as `--to-topic`.
-//! - `plan` formats the event counts per destination, and `progress` prints the progress until the resend ends.
+//! - `redirect` defines the options that divert the events from their routed destinations, such as
+//!   `--to-topic`.
+//! - `plan` formats the event counts per destination, and `progress` prints the progress until the
+//!   resend ends.
 //! - `requirement` decides whether omitted events make the command fail.
-//! - `incomplete` implements `--incomplete` and `--dismiss`, which repair or forget incomplete keys.
+//! - `incomplete` implements `--incomplete` and `--dismiss`, which repair or forget incomplete
+//!   keys.
 
 mod redirect;
 mod plan;
@@ -66,8 +73,8 @@ const OTHER_SELECTIONS: [&str; 14] = [
     "no_wait",
 ];
 
-// The argument group `wanted` has the options that select events or keys. Without any, the command shows or cancels the
-// latest resend.
+// The argument group `wanted` has the options that select events or keys. Without any, the command
+// shows or cancels the latest resend.
 #[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("wanted")
     .args(["id", "key", "event_type", "aggregate_type", "since", "until", "all", "incomplete", "dismiss"])
@@ -87,7 +94,8 @@ pub(super) struct ResendArgs {
     /// Select events of this aggregate type
     #[arg(long, value_name = "TYPE")]
     aggregate_type: Option<String>,
-    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age such as `2h`
+    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age
+    /// such as `2h`
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Select events written before this time
@@ -96,13 +104,15 @@ pub(super) struct ResendArgs {
     /// Select all events
     #[arg(long, conflicts_with_all = ["id", "key", "event_type", "aggregate_type", "since", "until"])]
     all: bool,
-    /// Limit the selection to this table (PostgreSQL), because IDs and keys can repeat across tables
+    /// Limit the selection to this table (PostgreSQL), because IDs and keys can repeat across
+    /// tables
     #[arg(long, requires = "wanted")]
     table: Option<String>,
     // The exact rows to resend, which only `audit --resend` sets.
     #[arg(skip)]
     rows: Option<Vec<SelectedRow>>,
-    /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
+    /// Resend only the selected events, not later events with the same key; not allowed for
+    /// compacted topics
     #[arg(long, requires = "wanted")]
     only: bool,
     /// Rate limit, in events per second
@@ -120,22 +130,27 @@ pub(super) struct ResendArgs {
     /// Return without waiting for the resend to finish
     #[arg(long)]
     no_wait: bool,
-    /// Cancel the resend in progress. It completes the keys that it has started, which with Cassandra can be all of them
+    /// Cancel the resend in progress. It completes the keys that it has started, which with
+    /// Cassandra can be all of them
     #[arg(long, conflicts_with = "wanted")]
     cancel: bool,
-    /// With --cancel: stop now, even if a key then ends on an old event. PostgreSQL records such keys as incomplete
+    /// With --cancel: stop now, even if a key then ends on an old event. PostgreSQL records such
+    /// keys as incomplete
     #[arg(long, requires = "cancel")]
     force: bool,
-    /// Resend the keys that earlier resends have left incomplete (PostgreSQL); --dry-run lists them
+    /// Resend the keys that earlier resends have left incomplete (PostgreSQL); --dry-run lists
+    /// them
     #[arg(long, conflicts_with_all = OTHER_SELECTIONS)]
     incomplete: bool,
-    /// Stop reporting the incomplete keys without repairing them (PostgreSQL); --key and --table select some
+    /// Stop reporting the incomplete keys without repairing them (PostgreSQL); --key and --table
+    /// select some
     #[arg(long, requires = "reason", conflicts_with_all = OTHER_SELECTIONS, conflicts_with_all = ["incomplete", "dry_run", "rate"])]
     dismiss: bool,
     /// Why the keys are dismissed; it is printed with them
     #[arg(long, value_name = "TEXT", requires = "dismiss")]
     reason: Option<String>,
-    /// URL of the relay's HTTP endpoint, used only to wake it; repeat it for several shards [default: from `http.listen`]
+    /// URL of the relay's HTTP endpoint, used only to wake it; repeat it for several shards
+    /// [default: from `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
     // The options that send the events to another destination, such as `--to-topic`.
@@ -161,7 +176,8 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 }
 
 impl ResendArgs {
-    /// Creates the arguments of a resend that `audit` starts. The parameters are the values of `--id`, `--only` and `--url`.
+    /// Creates the arguments of a resend that `audit` starts. The parameters are the values of
+    /// `--id`, `--only` and `--url`.
     pub(super) fn for_audit(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
         Self { id, only, url, caller: Caller::Audit, ..Self::default() }
     }
@@ -205,7 +221,8 @@ impl ResendArgs {
         }
     }
 
-    /// Cancels the current resend, or starts one if the options select events. In any case, it then shows the latest resend.
+    /// Cancels the current resend, or starts one if the options select events. In any case, it then
+    /// shows the latest resend.
     async fn start_or_cancel(
         &self,
         jobs: &impl ResendStore,
@@ -222,7 +239,8 @@ impl ResendArgs {
         self.watch(jobs, config, no_plan_lines).await
     }
 
-    /// Prints the plan. Unless this is a dry run, it then stores the request and shows its progress.
+    /// Prints the plan. Unless this is a dry run, it then stores the request and shows its
+    /// progress.
     pub(super) async fn execute_plan<S: ResendStore>(
         &self,
         jobs: &S,
@@ -236,13 +254,15 @@ impl ResendArgs {
         // A scrolling screen prints below the earlier output, instead of redrawing it.
         Screen::scrolling().show(&lines).map_err(output_failure)?;
 
-        // Warn if the user seems to have mistaken an option such as `--topic`, which redirects events, for a filter.
+        // Warn if the user seems to have mistaken an option such as `--topic`, which redirects
+        // events, for a filter.
         if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
             let skips_countdown = self.yes || self.dry_run;
             warn_and_count_down(&warning, skips_countdown);
         }
-        // A dry run has no result, so its exit code comes from the forecast. A real run fails this early only if it can send nothing.
-        // Otherwise it sends what it can, even with `--strict`, and `watch` checks the result afterwards.
+        // A dry run has no result, so its exit code comes from the forecast. A real run fails this
+        // early only if it can send nothing. Otherwise it sends what it can, even with
+        // `--strict`, and `watch` checks the result afterwards.
         if self.dry_run || plan.forecast.sendable == 0 {
             self.requirement().check_plan(&plan.forecast)?;
         }
@@ -253,8 +273,8 @@ impl ResendArgs {
         self.watch(jobs, config, &lines).await
     }
 
-    /// Notifies the relay, and shows the progress until the resend ends, unless `--no-wait` is given. On a terminal,
-    /// `plan_lines` stay visible below the progress.
+    /// Notifies the relay, and shows the progress until the resend ends, unless `--no-wait` is
+    /// given. On a terminal, `plan_lines` stay visible below the progress.
     async fn watch(
         &self,
         jobs: &impl ResendStore,
@@ -280,15 +300,16 @@ impl ResendArgs {
         if self.strict {
             DeliveryRequirement::EveryEvent
         } else if self.caller == Caller::Audit || self.incomplete || self.cancel {
-            // `audit` and `--incomplete` check for themselves which rows or keys remain, and `--cancel` is not meant to send events.
+            // `audit` and `--incomplete` check for themselves which rows or keys remain, and
+            // `--cancel` is not meant to send events.
             DeliveryRequirement::Nothing
         } else {
             DeliveryRequirement::AnyEvent
         }
     }
 
-    /// Warns if `--url` is not an HTTP address. Other commands take a database as `--url`, but this one always stores its
-    /// request in the configured database.
+    /// Warns if `--url` is not an HTTP address. Other commands take a database as `--url`, but this
+    /// one always stores its request in the configured database.
     fn warn_of_database_url(&self, config: &Config) {
         if !self.url.is_empty() && RelayClient::new(config, &self.url).is_err() {
             // The URL is not repeated, because a database URL can contain a password.
@@ -318,7 +339,8 @@ impl ResendArgs {
         }
     }
 
-    /// Makes the running relay check for a stored request now. If this fails, the request waits for its next periodic check.
+    /// Makes the running relay check for a stored request now. If this fails, the request waits for
+    /// its next periodic check.
     async fn notify_relay(&self, config: &Config) -> Result<(), Failure> {
         // The relay's endpoint for parked events also receives this notification.
         let request = async {

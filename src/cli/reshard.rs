@@ -1,4 +1,5 @@
-//! Implements `pgoutbox reshard`, which changes the number of shards while the application keeps writing.
+//! Implements `pgoutbox reshard`, which changes the number of shards while the application keeps
+//! writing.
 //!
 //! This module parses the options and prints the steps, which `admin::reshard` plans and applies.
 
@@ -64,7 +65,8 @@ pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
 impl ReshardArgs {
     async fn reshard(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { to, url, timeout, share_publication, dry_run, yes, .. } = self;
-        // Warn if `--url` leads to another server than the configuration. On a terminal, a countdown follows the warning.
+        // Warn if `--url` leads to another server than the configuration. On a terminal, a
+        // countdown follows the warning.
         let skips_countdown = yes || dry_run;
         warn_of_other_server(config, url.as_ref(), skips_countdown).await;
         let options = ReshardOptions { url, target_count: to, share_publication, timeout };
@@ -94,8 +96,9 @@ impl ReshardArgs {
     }
 }
 
-/// Prints the steps of a reshard. It is an [`InitObserver`] because the new shards are set up by the code of `init`.
-/// It never prompts: if that code asks whether to send a table's existing rows, the answer is yes.
+/// Prints the steps of a reshard. It is an [`InitObserver`] because the new shards are set up by
+/// the code of `init`. It never prompts: if that code asks whether to send a table's existing rows,
+/// the answer is yes.
 struct ReshardObserver<'a> {
     console: ConsoleObserver<'a>,
 }

@@ -1,8 +1,9 @@
 //! Implements `pgoutbox run`, which runs a relay until it is stopped.
 //!
-//! The configuration comes from a file. For a trial (`--url`), the module `direct` generates it from the options and the
-//! database instead. With `--init`, and for most trials, the database is first set up as by `pgoutbox init`. A *read-only* trial needs
-//! no setup, because it only queries the table or reads a temporary copy of a slot.
+//! The configuration comes from a file. For a trial (`--url`), the module `direct` generates it
+//! from the options and the database instead. With `--init`, and for most trials, the database is
+//! first set up as by `pgoutbox init`. A *read-only* trial needs no setup, because it only queries
+//! the table or reads a temporary copy of a slot.
 
 use std::io;
 use std::pin::pin;
@@ -52,25 +53,29 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox run -c orders.yaml --init --existing send";
 
-// The argument group `prepared` has the two options that set up the database before the relay starts.
+// The argument group `prepared` has the two options that set up the database before the relay
+// starts.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("prepared").args(["init", "url"]).multiple(true))]
 pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Run against this database without a configuration file; the password can be set in PGPASSWORD
+    /// Run against this database without a configuration file; the password can be set in
+    /// PGPASSWORD
     #[arg(long, value_name = "URL", group = "direct", conflicts_with = "config", value_parser = direct::parse_secret)]
     url: Option<Secret>,
     // The options that choose a trial's sink, table and slot.
     #[command(flatten)]
     direct: DirectArgs,
-    /// Run `init` first, creating missing objects and adopting existing ones (useful in containers)
+    /// Run `init` first, creating missing objects and adopting existing ones (useful in
+    /// containers)
     #[arg(long)]
     init: bool,
     /// With `--init` or `--url`, also create the outbox table if it does not exist
     #[arg(long, requires = "prepared")]
     create_table: bool,
-    /// With `--init` or `--url`, whether to `send` or `skip` the rows that exist before the relay first reads a table
+    /// With `--init` or `--url`, whether to `send` or `skip` the rows that exist before the relay
+    /// first reads a table
     #[arg(long, value_name = "WHAT", requires = "prepared", hide_possible_values = true)]
     existing: Option<ExistingRowsAction>,
     /// With `--url`, do not wait 10 s after a warning on a terminal
@@ -82,7 +87,8 @@ pub(super) struct RunArgs {
 }
 
 impl RunArgs {
-    /// Returns whether this is a trial, which prints progress lines for a person instead of the logs of a service.
+    /// Returns whether this is a trial, which prints progress lines for a person instead of the
+    /// logs of a service.
     pub(super) fn is_trial(&self) -> bool {
         self.url.is_some()
     }
@@ -105,8 +111,8 @@ pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
 }
 
 fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> {
-    // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path absolute, because an operator may run
-    // them from another working directory.
+    // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path
+    // absolute, because an operator may run them from another working directory.
     let file = &arguments.config.config;
     advice::set_config_file(std::path::absolute(file).as_ref().unwrap_or(file));
     let config = arguments.config.load()?;
@@ -145,12 +151,14 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     let plan = planning_runtime.block_on(discovered.plan(create_table, existing))?;
     if !plan.warnings.is_empty() {
         let skips_countdown = yes;
-        // The call adds the prefix `warning: ` only to the first line, so the separator adds it to the others.
+        // The call adds the prefix `warning: ` only to the first line, so the separator adds it to
+        // the others.
         prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), skips_countdown);
     }
 
-    // Without an outbox table or `--create-table`, planning asks the user whether to create the table, and fails unless they agree.
-    // So if the table is missing at this point, it may be created.
+    // Without an outbox table or `--create-table`, planning asks the user whether to create the
+    // table, and fails unless they agree. So if the table is missing at this point, it may be
+    // created.
     let create_table = create_table || discovered.lacks_table();
     let setup = if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
         if create_table
@@ -160,7 +168,8 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         }
         None
     } else {
-        // A trial may use a publication that another relay also reads. `is_brief` limits the output to changes and warnings.
+        // A trial may use a publication that another relay also reads. `is_brief` limits the output
+        // to changes and warnings.
         let setup = init_options(create_table, existing);
         Some(InitOptions { share_publication: true, is_brief: true, ..setup })
     };
@@ -169,7 +178,8 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     let trial = Trial { discovered: &discovered, plan: &plan };
     let outcome = start(plan.config.to_generic(), options, setup, Some(trial));
     if outcome.is_ok() {
-        // Tell the user how to continue, and which objects, such as a slot or a publication, the trial leaves in the database.
+        // Tell the user how to continue, and which objects, such as a slot or a publication, the
+        // trial leaves in the database.
         direct::write_stderr(&discovered.next_steps());
         direct::write_stderr(&discovered.leftovers(&plan));
     } else if let Some(leftovers) = discovered.leftovers_after_failure(&plan) {
@@ -179,12 +189,14 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
 }
 
 fn init_options(create_table: bool, existing: Option<ExistingRowsAction>) -> InitOptions {
-    // `backfill` says whether to send the rows that already exist, and is `None` if the user has not chosen.
+    // `backfill` says whether to send the rows that already exist, and is `None` if the user has
+    // not chosen.
     let backfill = existing.map(|existing| existing == ExistingRowsAction::Send);
     InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() }
 }
 
-/// Sets up the database if `init` is given, and then runs the relay until it ends. `trial` is `None` with a configuration file.
+/// Sets up the database if `init` is given, and then runs the relay until it ends. `trial` is
+/// `None` with a configuration file.
 fn start(
     mut config: Config,
     options: Options,
@@ -198,7 +210,8 @@ fn start(
     outcome
 }
 
-/// Does the work of [`start`] inside the runtime. The HTTP endpoint already serves while the database is set up.
+/// Does the work of [`start`] inside the runtime. The HTTP endpoint already serves while the
+/// database is set up.
 async fn run_relay(
     config: &mut Config,
     options: Options,
@@ -207,7 +220,8 @@ async fn run_relay(
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
 
-    // A trial takes the first free port from the configured one on, because other relays may run on this host.
+    // A trial takes the first free port from the configured one on, because other relays may run on
+    // this host.
     let mut trial_listener = None;
     if trial.is_some()
         && let Some(first_address) = config.http_listen
@@ -226,7 +240,8 @@ async fn run_relay(
     if let Some(setup) = init {
         let log = InitLog { discovered: trial.map(|trial| trial.discovered) };
         let mut init = pin!(init_with_retries(config, &setup, log));
-        // A stop interrupts the setup. Other requests, such as a reload, are ignored until it is done.
+        // A stop interrupts the setup. Other requests, such as a reload, are ignored until it is
+        // done.
         loop {
             tokio::select! {
                 request = control_requests.recv() => if request == Some(ControlRequest::Stop) {
@@ -256,7 +271,8 @@ async fn run_relay(
     service.run(relay, control_requests).await
 }
 
-/// Runs `init`, and retries it after each transient failure, for example until the server is available.
+/// Runs `init`, and retries it after each transient failure, for example until the server is
+/// available.
 async fn init_with_retries(
     config: &Config,
     setup: &InitOptions,
@@ -281,7 +297,8 @@ struct InitLog<'a> {
 
 impl InitObserver for InitLog<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
-        // `verb` is the one-word label of a setup step, such as "created", and `what` has its details.
+        // `verb` is the one-word label of a setup step, such as "created", and `what` has its
+        // details.
         match verb {
             "warning" => warn!("{what}"),
             "skipped" => warn!("skipped {what}"),
@@ -290,8 +307,9 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
-    /// Logs that existing rows will not be sent, with the command that sends them after all. That command needs a configuration file,
-    /// so the user of a trial is first told how to create one.
+    /// Logs that existing rows will not be sent, with the command that sends them after all. That
+    /// command needs a configuration file, so the user of a trial is first told how to create
+    /// one.
     fn report_skipped_rows(
         &mut self,
         SkipNotice { message, fix }: &SkipNotice,
@@ -303,7 +321,8 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
-    /// Declines without asking, because `run` may be unattended. `--existing send` requests a backfill.
+    /// Declines without asking, because `run` may be unattended. `--existing send` requests a
+    /// backfill.
     fn confirm_backfill(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }

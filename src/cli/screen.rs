@@ -1,7 +1,8 @@
 //! Prints the output of commands, with unprintable characters escaped.
 //!
-//! A [`Screen`] prints blocks of labeled lines. It either appends each block, or redraws a terminal with it. A redrawn block
-//! is truncated to the terminal's size, so that its first lines stay visible.
+//! A [`Screen`] prints blocks of labeled lines. It either appends each block, or redraws a terminal
+//! with it. A redrawn block is truncated to the terminal's size, so that its first lines stay
+//! visible.
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -13,7 +14,8 @@ pub(super) use crate::service::status::{StatusLine, Tone};
 
 /// Moves the cursor to the upper left corner.
 const CURSOR_HOME: &str = "\x1b[H";
-/// Turns line wrapping off. A line with double-width characters can be too wide even after it was truncated.
+/// Turns line wrapping off. A line with double-width characters can be too wide even after it was
+/// truncated.
 const DISABLE_WRAP: &str = "\x1b[?7l";
 const ENABLE_WRAP: &str = "\x1b[?7h";
 /// Clears from the cursor to the end of the line.
@@ -26,7 +28,8 @@ const CLEAR_ALL: &str = "\x1b[2J";
 const LABEL_WIDTH: usize = 12;
 
 impl StatusLine {
-    /// Renders the label and the text, truncated to `columns` characters and without a newline. `colour` enables ANSI colors.
+    /// Renders the label and the text, truncated to `columns` characters and without a newline.
+    /// `colour` enables ANSI colors.
     pub(crate) fn render(&self, colour: bool, columns: usize) -> String {
         let label = self.label.map_or_else(String::new, |label| format!("{label:LABEL_WIDTH$}"));
         // The text can come from rows or servers, and must not be able to move the cursor.
@@ -64,13 +67,15 @@ impl Screen {
         Self::new(redraws)
     }
 
-    /// Creates a screen on which each block replaces the previous one, provided that standard output is a terminal.
+    /// Creates a screen on which each block replaces the previous one, provided that standard
+    /// output is a terminal.
     pub(super) fn redrawing() -> Self {
         let redraws = true;
         Self::new(redraws)
     }
 
-    /// Creates a [redrawing](Self::redrawing) screen if `redraws` is set, and otherwise a scrolling one.
+    /// Creates a [redrawing](Self::redrawing) screen if `redraws` is set, and otherwise a scrolling
+    /// one.
     pub(super) fn new(redraws: bool) -> Self {
         let is_terminal = io::stdout().is_terminal();
         // https://no-color.org
@@ -81,7 +86,8 @@ impl Screen {
     /// Prints one block.
     pub(super) fn show(&mut self, lines: &[StatusLine]) -> io::Result<()> {
         let is_first = std::mem::replace(&mut self.is_first_block, false);
-        // The size is read each time, because the terminal can be resized. Scrolling output is never truncated.
+        // The size is read each time, because the terminal can be resized. Scrolling output is
+        // never truncated.
         let (columns, rows) =
             if self.in_place { terminal_size() } else { (usize::MAX, usize::MAX) };
         let lines = lines.iter().map(|line| line.render(self.colour, columns)).collect();
@@ -94,8 +100,8 @@ impl Screen {
     }
 }
 
-/// Keeps as many of the first lines as fit the terminal, with one row left for the cursor. If any are omitted, the last
-/// line says how many.
+/// Keeps as many of the first lines as fit the terminal, with one row left for the cursor. If any
+/// are omitted, the last line says how many.
 fn fit_to_terminal(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
     let rows = rows.saturating_sub(1).max(1);
     if lines.len() > rows {
@@ -108,9 +114,11 @@ fn fit_to_terminal(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> V
     lines
 }
 
-/// Returns the text and escape sequences that redraw the terminal with `lines`. The first block also clears the screen.
+/// Returns the text and escape sequences that redraw the terminal with `lines`. The first block
+/// also clears the screen.
 ///
-/// Each line is cleared before it is written. Clearing afterwards would erase the last character of a full-width line.
+/// Each line is cleared before it is written. Clearing afterwards would erase the last character of
+/// a full-width line.
 fn redraw_sequence(lines: &[String], is_first: bool) -> String {
     let mut text = format!("{}{CURSOR_HOME}{DISABLE_WRAP}", if is_first { CLEAR_ALL } else { "" });
     for line in lines {
@@ -119,7 +127,8 @@ fn redraw_sequence(lines: &[String], is_first: bool) -> String {
     text + ENABLE_WRAP + CLEAR_BELOW
 }
 
-/// Writes lines of text or JSON to standard output and flushes it. Unprintable characters are escaped.
+/// Writes lines of text or JSON to standard output and flushes it. Unprintable characters are
+/// escaped.
 pub(super) fn print(text: &str) -> io::Result<()> {
     write(&escape_lines(text))
 }
@@ -136,7 +145,8 @@ fn write(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Prints a remark for the user. It goes to standard error, because standard output is only for data.
+/// Prints a remark for the user. It goes to standard error, because standard output is only for
+/// data.
 pub(super) fn print_note(text: &str) {
     // A failed write is ignored, because there is nowhere else to report it.
     io::stderr().write_all(format!("note: {}\n", escape_lines(text)).as_bytes()).ok();
@@ -153,7 +163,8 @@ mod tests {
     fn only_the_first_redraw_clears_the_whole_screen() {
         let lines = ["one".to_owned(), "two".to_owned()];
         let [first, later] = [true, false].map(|is_first| redraw_sequence(&lines, is_first));
-        // A redraw moves home, disables wrapping, clears and writes each line, enables wrapping, and clears the rest.
+        // A redraw moves home, disables wrapping, clears and writes each line, enables wrapping,
+        // and clears the rest.
         let redraw = "\x1b[H\x1b[?7l\x1b[Kone\n\x1b[Ktwo\n\x1b[?7h\x1b[J";
         assert_eq!(first, format!("{CLEAR_ALL}{redraw}"));
         assert_eq!(later, redraw);

@@ -1,7 +1,8 @@
-//! Implements `pgoutbox status`, which prints what a running relay reports at its `/status` endpoint.
+//! Implements `pgoutbox status`, which prints what a running relay reports at its `/status`
+//! endpoint.
 //!
-//! If the relay does not answer, the command reads the state of its slot from the database. The module `set` handles
-//! a configuration with several shards.
+//! If the relay does not answer, the command reads the state of its slot from the database. The
+//! module `set` handles a configuration with several shards.
 
 mod set;
 
@@ -26,7 +27,8 @@ use crate::service::status::{StatusSnapshot, short_status_lines, slot_summary, s
 /// The address of a relay that does not set `http.listen`.
 const DEFAULT_RELAY_URL: &str = "http://127.0.0.1:7432";
 
-/// The time between two status requests. Rates are calculated from the difference between their answers.
+/// The time between two status requests. Rates are calculated from the difference between their
+/// answers.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
@@ -72,7 +74,8 @@ enum Format {
     Json,
     /// What a person at a terminal needs first.
     Short,
-    /// Every line of a single relay, because scripts search for their labels, or one line per shard.
+    /// Every line of a single relay, because scripts search for their labels, or one line per
+    /// shard.
     Piped,
     /// Every line, also of each shard.
     Verbose,
@@ -96,15 +99,18 @@ impl Format {
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     let format = Format::of(&arguments);
     let mut expected_relay = None;
-    // Find the relay's endpoint and, if there is one, the configuration with which to read its slot while it is down.
+    // Find the relay's endpoint and, if there is one, the configuration with which to read its slot
+    // while it is down.
     let (peer, config) = match &arguments.url {
         Some(url) => {
-            // With `--url`, the configuration file is optional, and only supplies the certificates to trust.
+            // With `--url`, the configuration file is optional, and only supplies the certificates
+            // to trust.
             let config =
                 if url.starts_with("https://") { arguments.config.load().ok() } else { None };
             (relay_at_url(url, config.as_ref())?, None)
         }
-        // A relay that `run --url` started has no configuration file, and listens on the default address.
+        // A relay that `run --url` started has no configuration file, and listens on the default
+        // address.
         None if arguments.config.is_default_file_missing() => {
             (relay_at_url(DEFAULT_RELAY_URL, /* config */ None)?, None)
         }
@@ -135,7 +141,8 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Suggests `--url` for a file that cannot be loaded, because a relay that has refused to reload it keeps running.
+/// Suggests `--url` for a file that cannot be loaded, because a relay that has refused to reload it
+/// keeps running.
 fn with_url_fix(failure: Failure) -> Failure {
     failure.fix("to ask a running relay without the file: `pgoutbox status --url http://HOST:PORT`")
 }
@@ -144,10 +151,11 @@ fn with_url_fix(failure: Failure) -> Failure {
 struct StatusCommand {
     /// The relay's HTTP endpoint.
     peer: RelayPeer,
-    /// The identity that the answering relay must have. It is only known if the address comes from the configuration.
+    /// The identity that the answering relay must have. It is only known if the address comes from
+    /// the configuration.
     expected: Option<ExpectedRelay>,
-    /// The configuration with which to read the slot while the relay is down. It is `None` with `--url`, without a
-    /// configuration file, and for Cassandra.
+    /// The configuration with which to read the slot while the relay is down. It is `None` with
+    /// `--url`, without a configuration file, and for Cassandra.
     config: Option<Config<PostgresConfig>>,
     format: Format,
 }
@@ -155,7 +163,8 @@ struct StatusCommand {
 impl StatusCommand {
     /// Requests `/status`, and returns the response both as raw JSON and in parsed form.
     ///
-    /// Fails if another relay listens on the configured address, because its status says nothing about this one.
+    /// Fails if another relay listens on the configured address, because its status says nothing
+    /// about this one.
     async fn fetch_status(&self) -> Result<(Value, StatusSnapshot), Failure> {
         let (document, status) = fetch_status(&self.peer).await?;
         if let Some(expected) = &self.expected {
@@ -201,8 +210,8 @@ impl StatusCommand {
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Describes the relay's slot as the database reports it. Returns `None` if there is no configuration, the relay
-    /// needs no persistent slot, or the database does not answer.
+    /// Describes the relay's slot as the database reports it. Returns `None` if there is no
+    /// configuration, the relay needs no persistent slot, or the database does not answer.
     async fn slot_line(&self) -> Option<StatusLine> {
         let config = self.config.as_ref()?;
         let name = config.source.slot.as_ref()?;
@@ -215,8 +224,8 @@ impl StatusCommand {
         Some(StatusLine::new("slot", format!("{name}: {summary}")))
     }
 
-    /// Prints the status repeatedly until standard output is closed. It continues after a failed request, because the
-    /// relay may come back.
+    /// Prints the status repeatedly until standard output is closed. It continues after a failed
+    /// request, because the relay may come back.
     async fn watch(&self) -> Result<(), Failure> {
         let mut screen = Screen::redrawing();
         let mut previous_status = None;

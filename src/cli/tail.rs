@@ -1,7 +1,8 @@
 //! Implements `pgoutbox tail`, which prints what the relay would send, without sending it.
 //!
-//! Events are read through a temporary slot or, where that is not possible, by a [preview](super). They are routed as `run` routes them.
-//! The command connects to no broker, and changes neither the relay's slot nor its state.
+//! Events are read through a temporary slot or, where that is not possible, by a [preview](super).
+//! They are routed as `run` routes them. The command connects to no broker, and changes neither the
+//! relay's slot nor its state.
 
 // Routes, filters and formats one event.
 mod event;
@@ -65,8 +66,9 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
     let time_limit = arguments.time;
     let ended = runtime.block_on(async {
-        // The work runs on another thread, so that the timeout fires even while a write to standard output blocks.
-        // Otherwise, a stalled consumer of the output would keep the slot, and its WAL, indefinitely.
+        // The work runs on another thread, so that the timeout fires even while a write to standard
+        // output blocks. Otherwise, a stalled consumer of the output would keep the slot,
+        // and its WAL, indefinitely.
         let tail = tokio::spawn(print_events(config, arguments));
         timeout(time_limit, tail).await
     });
@@ -100,7 +102,8 @@ async fn print_events(
     let mut transaction = Transaction::default();
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
-        // The channel closes when the source stops, and `ended` returns the failure that stopped it.
+        // The channel closes when the source stops, and `ended` returns the failure that stopped
+        // it.
         let Some(batch) = changes.recv().await else { return Err(source.ended().await) };
         for change in batch.changes {
             match change {
@@ -114,10 +117,12 @@ async fn print_events(
                         remaining -= 1;
                     }
                 }
-                // Events beyond `--count` are ignored. `Overlap` is an event that a backfill may also have read, but `tail` runs no
-                // backfill. `Progress` only says that the stream has advanced without events.
+                // Events beyond `--count` are ignored. `Overlap` is an event that a backfill may
+                // also have read, but `tail` runs no backfill. `Progress` only says
+                // that the stream has advanced without events.
                 Change::Event(_) | Change::Overlap { .. } | Change::Progress(_) => {}
-                // This advances only the temporary slot, so that the server can recycle the WAL that has been read.
+                // This advances only the temporary slot, so that the server can recycle the WAL
+                // that has been read.
                 Change::Commit(position) => source.confirm(position),
                 Change::Halt(failure) => return Err(failure),
             }

@@ -1,6 +1,8 @@
-//! Implements `pgoutbox trace`, which reports what has happened to an event, such as being delivered or parked.
+//! Implements `pgoutbox trace`, which reports what has happened to an event, such as being
+//! delivered or parked.
 //!
-//! `admin::trace` does the lookup. This module connects it to the running relay, if there is one, and prints the result.
+//! `admin::trace` does the lookup. This module connects it to the running relay, if there is one,
+//! and prints the result.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,7 +23,8 @@ use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
 use crate::service::status::ProblemKind;
 
-/// How long to wait for the running relay. The time is short, because a relay that is not streaming never answers.
+/// How long to wait for the running relay. The time is short, because a relay that is not streaming
+/// never answers.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for a standby, which forwards the request through the database.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,7 +58,8 @@ pub(super) struct TraceArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
+    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from
+    /// `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
 }
@@ -74,8 +78,8 @@ impl TraceArgs {
             None => TraceSelection::Id(self.id.clone().unwrap_or_default()),
         };
 
-        // A trace also works without the relay, for example with `http.listen: off`. So a failure to create the client is an error only
-        // if the user has given `--url`.
+        // A trace also works without the relay, for example with `http.listen: off`. So a failure
+        // to create the client is an error only if the user has given `--url`.
         let relay_client = match RelayClient::new(&config.to_generic(), &self.url) {
             Err(failure) if !self.url.is_empty() => return Err(failure),
             result => &result.ok(),
@@ -84,8 +88,9 @@ impl TraceArgs {
             Some(client) if Box::pin(forwards_requests(client)).await => STANDBY_TIMEOUT,
             _ => RELAY_TIMEOUT,
         };
-        // `trace` calls this to ask the running relay how many of the events that match `filter` are in flight or held in its memory.
-        // It returns `None` if the relay does not answer.
+        // `trace` calls this to ask the running relay how many of the events that match `filter`
+        // are in flight or held in its memory. It returns `None` if the relay does not
+        // answer.
         let locate = async |filter| {
             let client = relay_client.as_ref()?;
             let request = ParkedRequest::Locate(filter);
@@ -96,7 +101,8 @@ impl TraceArgs {
 
         if self.record {
             for event in &mut events {
-                // A record that cannot be read is reported with its event, and does not fail the command.
+                // A record that cannot be read is reported with its event, and does not fail the
+                // command.
                 let result = read_record(config, event).await;
                 match result {
                     Ok(record) => event.record = record,
@@ -143,7 +149,8 @@ async fn forwards_requests(client: &RelayClient) -> bool {
     statuses.iter().any(|status| status.instances.iter().any(|it| it.is_active && !it.is_this))
 }
 
-/// Formats what the running relay knows about delayed events, if anything. It need not concern the traced event.
+/// Formats what the running relay knows about delayed events, if anything. It need not concern the
+/// traced event.
 async fn delay_lines(client: &RelayClient) -> Option<Vec<StatusLine>> {
     use ProblemKind::{Blocked, Halted, Paused, SinkDown, SlotLost, SourceUnreachable};
 
@@ -209,8 +216,9 @@ fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {
             None => show_raw(raw),
         };
 
-    // If any part of a record is binary, `read_record` encodes all its parts in Base64, including the headers. Avro is binary but is
-    // shown as JSON, so the headers of an Avro record are made readable too: each is decoded from Base64 if the result is UTF-8.
+    // If any part of a record is binary, `read_record` encodes all its parts in Base64, including
+    // the headers. Avro is binary but is shown as JSON, so the headers of an Avro record are
+    // made readable too: each is decoded from Base64 if the result is UTF-8.
     let has_avro = decoded_key.is_some() || decoded_value.is_some();
     let show_header = |value: &Option<String>| {
         if *is_base64

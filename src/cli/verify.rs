@@ -1,7 +1,9 @@
-//! Implements `pgoutbox verify`, which reads Kafka topics back and compares them with the outbox tables.
+//! Implements `pgoutbox verify`, which reads Kafka topics back and compares them with the outbox
+//! tables.
 //!
-//! `admin::verify` does the comparison. This module shows its progress and prints its report. `lines` formats the ordinary report as
-//! text, with the sections that `receipts` derives from the events' receipts. `migration` formats the report of `--migration`.
+//! `admin::verify` does the comparison. This module shows its progress and prints its report.
+//! `lines` formats the ordinary report as text, with the sections that `receipts` derives from the
+//! events' receipts. `migration` formats the report of `--migration`.
 
 mod receipts;
 mod lines;
@@ -54,7 +56,8 @@ const ERASE_LINE: &str = "\r\x1b[K";
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age such as `2h`
+    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age
+    /// such as `2h`
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Select events written before this time
@@ -89,7 +92,8 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs `work` on a new runtime, and returns its result without waiting for the tasks that it leaves behind.
+/// Runs `work` on a new runtime, and returns its result without waiting for the tasks that it
+/// leaves behind.
 fn run_to_completion<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let runtime = runtime()?;
     let report = runtime.block_on(work);
@@ -115,7 +119,8 @@ impl VerifyArgs {
         Screen::scrolling().show(&lines).map_err(output_failure)
     }
 
-    /// Compares Debezium's records with those that this configuration would send, for `--migration`.
+    /// Compares Debezium's records with those that this configuration would send, for
+    /// `--migration`.
     async fn compare_with_debezium(
         &self,
         config: &Config<PostgresConfig>,
@@ -149,7 +154,8 @@ impl VerifyArgs {
     }
 }
 
-/// Reports progress on standard error. On a terminal it rewrites one line, and elsewhere it appends a line per update.
+/// Reports progress on standard error. On a terminal it rewrites one line, and elsewhere it appends
+/// a line per update.
 struct ProgressIndicator {
     is_terminal: bool,
     last_update: Instant,
@@ -160,7 +166,8 @@ impl ProgressIndicator {
         Self { is_terminal: io::stderr().is_terminal(), last_update: Instant::now() }
     }
 
-    /// Shows the current activity and its progress, from 0 to 1, unless the previous update is too recent.
+    /// Shows the current activity and its progress, from 0 to 1, unless the previous update is too
+    /// recent.
     fn update(&mut self, activity: &str, fraction_done: f64) {
         let interval =
             if self.is_terminal { TERMINAL_PROGRESS_INTERVAL } else { LOG_PROGRESS_INTERVAL };

@@ -1,6 +1,7 @@
 //! Implements `pgoutbox wait`, which returns once every event committed so far is delivered.
 //!
-//! `admin::wait` does the waiting. After a timeout, this module finds the likely causes and reports them in the error.
+//! `admin::wait` does the waiting. After a timeout, this module finds the likely causes and reports
+//! them in the error.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,9 +24,10 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the delivery of parked events
-/// after an outage. The kind that only says "not streaming" is left out, because it names no cause. This command's own checks of the
-/// database and the sinks are then more useful.
+/// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the
+/// delivery of parked events after an outage. The kind that only says "not streaming" is left out,
+/// because it names no cause. This command's own checks of the database and the sinks are then more
+/// useful.
 const DELAYING_PROBLEMS: [ProblemKind; 12] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
@@ -70,8 +72,8 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     if let WaitOutcome::TimedOut { obstacle, shard, paused_sinks } =
         runtime.block_on(wait(&config, limit))?
     {
-        // `obstacle` describes what is not delivered yet. `shard` is the position of the lagging relay in this list, which has all
-        // shards unless `--shard` selects one.
+        // `obstacle` describes what is not delivered yet. `shard` is the position of the lagging
+        // relay in this list, which has all shards unless `--shard` selects one.
         let shards = config.selected_shards();
         let lagging_shard = shards.get(shard).unwrap_or(&config);
         let mut causes = Vec::new();
@@ -88,8 +90,8 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the likely reasons why the relay is behind. A problem that the relay itself reports takes precedence over
-/// this command's own diagnosis.
+/// Returns the likely reasons why the relay is behind. A problem that the relay itself reports
+/// takes precedence over this command's own diagnosis.
 async fn find_delay_causes(config: &Config) -> Vec<Failure> {
     let answer =
         timeout(STATUS_TIMEOUT, async { fetch_status(&configured_relay(config)?).await }).await;
@@ -117,15 +119,16 @@ async fn find_delay_causes(config: &Config) -> Vec<Failure> {
     causes
 }
 
-/// Returns the worst reported problem that delays events. The status lists its problems with the worst first.
+/// Returns the worst reported problem that delays events. The status lists its problems with the
+/// worst first.
 fn worst_problem(status: &StatusSnapshot) -> Option<Failure> {
     let problem = status.problems.iter().find(|it| DELAYING_PROBLEMS.contains(&it.kind))?;
     let detail = problem.detail.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
     Some(Failure::transient(format!("{}{detail}", problem.cause)).fix(&problem.fix))
 }
 
-/// Builds the error for a timeout after `limit`. `obstacle` describes what is not delivered yet, and is included unless
-/// one of the `causes` already mentions it.
+/// Builds the error for a timeout after `limit`. `obstacle` describes what is not delivered yet,
+/// and is included unless one of the `causes` already mentions it.
 fn timeout_failure(
     config: &Config,
     limit: Duration,

@@ -1,20 +1,24 @@
-//! Describes how each kind of sink names its destinations. Routing and the commands follow these rules, so they need
-//! no special cases for the kind of sink. Kafka's rules are here, and those of the other sinks are with their settings.
+//! Describes how each kind of sink names its destinations. Routing and the commands follow these
+//! rules, so they need no special cases for the kind of sink. Kafka's rules are here, and those of
+//! the other sinks are with their settings.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText, is_legal_topic_name, target};
 
-/// Escapes a column's `value` for use in a destination name, of which `before` is the part that is already rendered.
-/// Returns `None` if the value is not allowed at that position.
+/// Escapes a column's `value` for use in a destination name, of which `before` is the part that is
+/// already rendered. Returns `None` if the value is not allowed at that position.
 pub type Escape = fn(before: &[u8], value: &[u8]) -> Option<String>;
 
-/// The rules for a destination that is a single name, such as a Kafka topic, an SQS queue or an HTTP path. RabbitMQ has no
-/// such rules, because its destination is an exchange with a routing key.
+/// The rules for a destination that is a single name, such as a Kafka topic, an SQS queue or an
+/// HTTP path. RabbitMQ has no such rules, because its destination is an exchange with a routing
+/// key.
 #[derive(Debug)]
 pub struct NameRules {
-    /// The sink's term for a destination, such as `topic`. It is the YAML key in a route, and is used in messages.
+    /// The sink's term for a destination, such as `topic`. It is the YAML key in a route, and is
+    /// used in messages.
     pub word: &'static str,
-    /// A description of valid names, which error messages insert after "must be" or "whose name is".
+    /// A description of valid names, which error messages insert after "must be" or "whose name
+    /// is".
     pub requirement: &'static str,
     /// Checks a complete destination name.
     pub is_valid: fn(&str) -> bool,
@@ -56,7 +60,8 @@ pub(super) static TOPIC_RULES: NameRules = NameRules {
 };
 
 impl NameRules {
-    /// Returns `template`, or an error at `field` if its literal parts make the destination name invalid.
+    /// Returns `template`, or an error at `field` if its literal parts make the destination name
+    /// invalid.
     pub(super) fn check(
         &self,
         field: &Field<'_>,
@@ -64,9 +69,11 @@ impl NameRules {
     ) -> Result<TemplateText, ConfigError> {
         let example_name = match template.literal() {
             Some(constant_name) => constant_name,
-            // `rename` is a regex replacement that is applied after the placeholders are filled, so its result depends on the row.
+            // `rename` is a regex replacement that is applied after the placeholders are filled, so
+            // its result depends on the row.
             None if template.rename.is_some() => return Ok(template),
-            // Fill every placeholder with `x`, which all sinks allow, so that only the literal parts can fail the check.
+            // Fill every placeholder with `x`, which all sinks allow, so that only the literal
+            // parts can fail the check.
             None => template.filled_with("x"),
         };
         if !(self.is_valid)(&example_name) {

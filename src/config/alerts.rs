@@ -1,5 +1,5 @@
-//! Parses the `alerts` section: the rules that compare metrics with thresholds, and the receivers of their alerts.
-//! The `service` folder evaluates the rules and sends the alerts.
+//! Parses the `alerts` section: the rules that compare metrics with thresholds, and the receivers
+//! of their alerts. The `service` folder evaluates the rules and sends the alerts.
 //!
 //! An *endpoint* is the URL, credentials and TLS settings of an HTTP server. A rule fires while its
 //! metric is beyond its *threshold*, on the side that its *bound* gives. The alert resolves once
@@ -38,7 +38,8 @@ pub struct AlertsConfig {
 }
 
 impl AlertsConfig {
-    /// Returns the runbook of the first rule on `metric` that has one. If that rule is disabled, its default runbook applies.
+    /// Returns the runbook of the first rule on `metric` that has one. If that rule is disabled,
+    /// its default runbook applies.
     pub fn runbook_of(&self, metric: AlertMetric) -> Option<String> {
         let defaults = AlertRule::defaults(&self.runbooks);
         let mut rules = self.rules.iter().chain(&defaults).filter(|rule| rule.metric == metric);
@@ -57,12 +58,13 @@ pub struct AlertRule {
     /// The threshold in the metric's unit: a plain number, bytes or seconds. For a slot's
     /// `wal_status`, it is an index into [`WAL_STATUSES`].
     pub threshold: f64,
-    /// The value to which the metric must return before the alert resolves, which provides hysteresis. It is never on
-    /// the firing side of `threshold`.
+    /// The value to which the metric must return before the alert resolves, which provides
+    /// hysteresis. It is never on the firing side of `threshold`.
     pub clear_threshold: f64,
     /// How long the metric must be past the threshold before the alert fires.
     pub fire_after: Duration,
-    /// How long the metric must stay on the healthy side of `clear_threshold` before the alert resolves.
+    /// How long the metric must stay on the healthy side of `clear_threshold` before the alert
+    /// resolves.
     pub clear_after: Duration,
     pub severity: Severity,
     pub labels: BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! Parses `sinks.NAME.sqs` and `sinks.NAME.sns`, the sinks for Amazon SQS and SNS, and the `queue` or `topic` of their routes.
+//! Parses `sinks.NAME.sqs` and `sinks.NAME.sns`, the sinks for Amazon SQS and SNS, and the `queue`
+//! or `topic` of their routes.
 
 #![cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only the sink reads the settings"))]
 
@@ -33,9 +34,11 @@ pub struct AmazonConfig {
     pub service: AmazonService,
     /// The region, and the role to assume.
     pub aws_iam: AwsIam,
-    /// The ID of the account that owns the queues or topics. SNS always has one. For SQS, `None` means the account of the credentials.
+    /// The ID of the account that owns the queues or topics. SNS always has one. For SQS, `None`
+    /// means the account of the credentials.
     pub account: Option<String>,
-    /// The HTTP or HTTPS URL that receives all requests, without credentials, a path or a final slash. `None` means the region's public endpoint.
+    /// The HTTP or HTTPS URL that receives all requests, without credentials, a path or a final
+    /// slash. `None` means the region's public endpoint.
     pub endpoint: Option<String>,
     /// The timeout of one request.
     pub timeout: Duration,
@@ -83,10 +86,12 @@ static SNS_TOPIC_RULES: NameRules = NameRules {
 };
 
 impl AmazonConfig {
-    /// The maximum number of an event's own headers. A message can have ten attributes, and the relay needs one for resends and dead letters.
+    /// The maximum number of an event's own headers. A message can have ten attributes, and the
+    /// relay needs one for resends and dead letters.
     pub const MAX_HEADERS: usize = 9;
 
-    /// Whether the queue or topic `name` keeps the order of each message group, and discards duplicates.
+    /// Whether the queue or topic `name` keeps the order of each message group, and discards
+    /// duplicates.
     pub fn is_fifo(name: &str) -> bool {
         name.ends_with(FIFO_SUFFIX)
     }
@@ -101,7 +106,8 @@ impl AmazonConfig {
             && !RESERVED_ATTRIBUTE_PREFIXES.into_iter().any(has_prefix)
     }
 
-    /// Identifies where the sink's queues or topics are, as far as the file says: by the endpoint, the region and the account.
+    /// Identifies where the sink's queues or topics are, as far as the file says: by the endpoint,
+    /// the region and the account.
     pub(super) fn address(&self) -> String {
         let mut parts = vec![self.endpoint.as_deref().unwrap_or(self.service.key())];
         parts.extend(self.aws_iam.region.as_deref());

@@ -1,15 +1,16 @@
 //! Parses the URLs of a RabbitMQ sink, according to RabbitMQ's "AMQP URI Specification".
 //!
-//! The form is `amqp://user:password@host:port/vhost?parameter=value`, with each part percent-encoded. A missing path
-//! is the virtual host `/`; an empty one (`amqp://host/`) is the virtual host with the empty name.
-//! Nothing that could be part of a password is quoted in an error: a password with an unescaped `/`,
-//! `?` or `#` ends up in other parts of the URL.
+//! The form is `amqp://user:password@host:port/vhost?parameter=value`, with each part
+//! percent-encoded. A missing path is the virtual host `/`; an empty one (`amqp://host/`) is the
+//! virtual host with the empty name. Nothing that could be part of a password is quoted in an
+//! error: a password with an unescaped `/`, `?` or `#` ends up in other parts of the URL.
 
 use std::time::Duration;
 
 use super::{MAX_AMQP_NAME_BYTES, Sasl, Secret, percent_decode};
 
-/// The default username and password of a new RabbitMQ server, which accepts them only on local connections.
+/// The default username and password of a new RabbitMQ server, which accepts them only on local
+/// connections.
 const GUEST: &str = "guest";
 
 /// The address of one RabbitMQ server, with the credentials for it.
@@ -30,8 +31,8 @@ pub struct AmqpUrl {
 }
 
 impl AmqpUrl {
-    /// Parses a URL. An error is a phrase such as "has no host", which the caller appends to the name of the setting.
-    /// It never contains a part of the URL that may be secret.
+    /// Parses a URL. An error is a phrase such as "has no host", which the caller appends to the
+    /// name of the setting. It never contains a part of the URL that may be secret.
     pub fn parse(url: &str) -> Result<Self, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let is_tls = scheme.eq_ignore_ascii_case("amqps");
@@ -53,7 +54,8 @@ impl AmqpUrl {
             return Err(message.to_owned());
         }
 
-        // Split at the last `@`. A host cannot contain one, so any earlier `@` belongs to the username or password.
+        // Split at the last `@`. A host cannot contain one, so any earlier `@` belongs to the
+        // username or password.
         let (userinfo, address) = authority.rsplit_once('@').unwrap_or((GUEST, authority));
         let (username, password) = userinfo.split_once(':').unwrap_or((userinfo, GUEST));
         let (host, port) = split_host_and_port(address)?;
@@ -158,7 +160,8 @@ fn decode_part(part: &str, text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// Asserts that the URL `text` has the `expected` host, port, virtual host, username and password.
+    /// Asserts that the URL `text` has the `expected` host, port, virtual host, username and
+    /// password.
     #[track_caller]
     fn assert_parses_to(text: &str, expected: (&str, u16, &str, &str, &str)) {
         let url = AmqpUrl::parse(text).unwrap();

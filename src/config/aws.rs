@@ -7,7 +7,8 @@ use super::{ConfigError, Secret};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AwsIam {
-    /// The region for servers whose host names do not contain one. `None` uses the region of the environment.
+    /// The region for servers whose host names do not contain one. `None` uses the region of the
+    /// environment.
     pub region: Option<String>,
     /// The role to assume. With `None`, the credentials from the environment are used directly.
     pub role: Option<AwsRole>,
@@ -38,7 +39,8 @@ pub(super) fn parse_aws_iam(field: &Field<'_>) -> Result<AwsIam, ConfigError> {
     Ok(AwsIam { region, role })
 }
 
-/// Fails at `field`, which asks for IAM authentication, if this build lacks the Cargo feature `aws`.
+/// Fails at `field`, which asks for IAM authentication, if this build lacks the Cargo feature
+/// `aws`.
 pub(super) fn require_aws_feature(field: &Field<'_>) -> Result<(), ConfigError> {
     let requirement = "uses AWS IAM, but this build lacks the Cargo feature `aws`: use a release binary, or \
                 build with `--features aws`";

@@ -1,4 +1,5 @@
-//! Parses `source.cassandra.buckets`, and converts between times and bucket names for the Cassandra backend.
+//! Parses `source.cassandra.buckets`, and converts between times and bucket names for the Cassandra
+//! backend.
 //!
 //! The application derives a row's bucket from the minute of the write, or picks it from a fixed
 //! pool, and the relay must generate the same names to find the rows. Minutes are counted from the
@@ -11,15 +12,16 @@ use time::{Date, Month, OffsetDateTime};
 use super::ConfigError;
 use super::field::Field;
 
-/// The letters that may follow `%` in a pattern, from year to minute, each with its width in digits.
+/// The letters that may follow `%` in a pattern, from year to minute, each with its width in
+/// digits.
 const PATTERN_FIELDS: [(char, usize); 5] = [('Y', 4), ('m', 2), ('d', 2), ('H', 2), ('M', 2)];
 /// The formats that name a bucket by its Unix time, each with the number of its units in a minute.
 const EPOCH_FORMATS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
 const MAX_POOL_BUCKETS: usize = 256;
 const MAX_UTC_OFFSET_HOURS: u8 = 18;
-/// The arbitrary minute whose bucket name represents a format in [`Buckets::signature`]. It must not change, because
-/// signatures are stored.
+/// The arbitrary minute whose bucket name represents a format in [`Buckets::signature`]. It must
+/// not change, because signatures are stored.
 const SIGNATURE_MINUTE: i64 = 17_000_000;
 
 /// How the application chooses the bucket of a row.
@@ -34,9 +36,11 @@ pub enum Buckets {
 /// Converts between a minute, counted from 1970, and the name of its bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MinuteFormat {
-    /// The name is the Unix time at the start of the minute. The value is the units per minute, such as 60 for seconds.
+    /// The name is the Unix time at the start of the minute. The value is the units per minute,
+    /// such as 60 for seconds.
     Epoch(i64),
-    /// The name is the local time, formatted with `pattern`. `zone` is the offset in minutes east of UTC.
+    /// The name is the local time, formatted with `pattern`. `zone` is the offset in minutes east
+    /// of UTC.
     Pattern { pattern: String, zone: i64 },
 }
 
@@ -49,7 +53,8 @@ impl Buckets {
         }
     }
 
-    /// Returns a text that identifies the naming scheme. The backend stores it to detect a change of the scheme.
+    /// Returns a text that identifies the naming scheme. The backend stores it to detect a change
+    /// of the scheme.
     pub fn signature(&self) -> String {
         match self {
             Self::Minutes(format) => format!("minutes {}", format.bucket_name(SIGNATURE_MINUTE)),
@@ -88,19 +93,22 @@ impl MinuteFormat {
         name
     }
 
-    /// Returns the minute whose bucket is `name`, or `None` if this format never produces exactly that name.
+    /// Returns the minute whose bucket is `name`, or `None` if this format never produces exactly
+    /// that name.
     pub fn minute_of(&self, name: &str) -> Option<i64> {
         let minute = match self {
             Self::Epoch(units_per_minute) => name.parse::<i64>().ok()? / units_per_minute,
             Self::Pattern { pattern, zone } => parse_local_minute(pattern, name)? - zone,
         };
-        // The parsing above tolerates trailing text and times within a minute. Formatting the result again rejects such names.
+        // The parsing above tolerates trailing text and times within a minute. Formatting the
+        // result again rejects such names.
         (self.bucket_name(minute) == name).then_some(minute)
     }
 }
 
-/// Splits a pattern at each `%`. Each item is a field, as an index into [`PATTERN_FIELDS`], and the literal text after
-/// it. The field is `None` for the text before the first `%`, and for an unknown letter.
+/// Splits a pattern at each `%`. Each item is a field, as an index into [`PATTERN_FIELDS`], and the
+/// literal text after it. The field is `None` for the text before the first `%`, and for an unknown
+/// letter.
 fn split_pattern(pattern: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
     pattern.split('%').enumerate().map(|(number, part)| {
         let follows_percent = number > 0;
@@ -173,8 +181,8 @@ fn is_valid_pattern(text: &str) -> bool {
     fields.into_iter().eq(each_field_once)
 }
 
-/// Parses `time_zone` as minutes east of UTC. Only fixed offsets are allowed, because with daylight saving time, two
-/// minutes would share a bucket name.
+/// Parses `time_zone` as minutes east of UTC. Only fixed offsets are allowed, because with daylight
+/// saving time, two minutes would share a bucket name.
 fn parse_utc_offset(field: &Field<'_>) -> Result<i64, ConfigError> {
     field.parse_text("must be `UTC` or a fixed offset, as in `+03:00`", |text| {
         if text == "UTC" {

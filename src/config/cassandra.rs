@@ -62,11 +62,13 @@ pub struct CassandraConfig {
     pub keyspace: String,
     pub table: String,
     pub columns: OutboxColumns,
-    /// The mapping of roles to columns, in the form that the router also uses for PostgreSQL. It always has the default column names,
-    /// such as `key` and `value`, because the backend gives an event's columns those names whatever they are called in Cassandra.
+    /// The mapping of roles to columns, in the form that the router also uses for PostgreSQL. It
+    /// always has the default column names, such as `key` and `value`, because the backend
+    /// gives an event's columns those names whatever they are called in Cassandra.
     pub event_table: TableConfig,
     pub lock_table: String,
-    /// The names of the lock table's columns for the group, topic, partition, offset and lock expiry, in that order.
+    /// The names of the lock table's columns for the group, topic, partition, offset and lock
+    /// expiry, in that order.
     pub lock_columns: [String; 5],
     /// The name of the relay's consumer group.
     pub group: String,
@@ -78,7 +80,8 @@ pub struct CassandraConfig {
     pub buckets: Buckets,
     /// How old a row must be before the relay reads it.
     pub delay: Duration,
-    /// The time from the first read of a period to each of its sweeps, in ascending order. There is at least one.
+    /// The time from the first read of a period to each of its sweeps, in ascending order. There
+    /// is at least one.
     pub sweeps: Vec<Duration>,
     pub consistency: ReadConsistency,
     /// The maximum number of rows in one page of a query.
@@ -90,12 +93,14 @@ pub struct CassandraConfig {
     pub lease: Duration,
     /// How long retention keeps processed rows. With `None`, they are never deleted.
     pub keep: Option<Duration>,
-    /// Whether a sweep adds a header with its time to its events. After a late row, a sweep sends the later events of that key again, so that
-    /// the key ends on its newest event. The header keeps a receiver that deduplicates from discarding those repeats.
+    /// Whether a sweep adds a header with its time to its events. After a late row, a sweep sends
+    /// the later events of that key again, so that the key ends on its newest event. The
+    /// header keeps a receiver that deduplicates from discarding those repeats.
     pub adds_sweep_header: bool,
 }
 
-/// The names of the outbox table's columns. An optional one is `None` if the table does not have it.
+/// The names of the outbox table's columns. An optional one is `None` if the table does not have
+/// it.
 #[derive(Clone, Debug)]
 pub struct OutboxColumns {
     pub topic: String,
@@ -118,8 +123,8 @@ pub enum ReadConsistency {
 }
 
 impl CassandraConfig {
-    /// Returns a text that identifies the partition count and the bucket naming scheme. The backend stores it to detect
-    /// that a changed configuration reads other buckets.
+    /// Returns a text that identifies the partition count and the bucket naming scheme. The backend
+    /// stores it to detect that a changed configuration reads other buckets.
     pub fn layout(&self) -> String {
         format!("{} partitions, {}", self.partitions, self.buckets.signature())
     }
@@ -233,7 +238,8 @@ fn parse_outbox_columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError>
     let keys =
         ["topic", "partition_id", "bucket", "offset", "key", "value", "payload_version", "headers"];
     let fields = field.map_with_keys(&keys)?;
-    // A column's name defaults to its YAML key, and `null` says that the table lacks an optional column.
+    // A column's name defaults to its YAML key, and `null` says that the table lacks an optional
+    // column.
     let name = |key: &'static str| fields.read_or(key, key, parse_identifier);
     let optional = |key| match fields.get(key) {
         Some(field) if field.is_null() => Ok(None),

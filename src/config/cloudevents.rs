@@ -4,7 +4,8 @@
 use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 
-/// The names that CloudEvents reserves ("Context Attributes"), and that an extension attribute therefore cannot have.
+/// The names that CloudEvents reserves ("Context Attributes"), and that an extension attribute
+/// therefore cannot have.
 const RESERVED_ATTRIBUTES: [&str; 9] = [
     "specversion",
     "id",
@@ -17,16 +18,18 @@ const RESERVED_ATTRIBUTES: [&str; 9] = [
     "data",
 ];
 
-/// The maximum number of extension attributes. A message's headers are indexed by a `u8`, so the extensions, the core
-/// attributes and the route's own headers must fit into that range together.
+/// The maximum number of extension attributes. A message's headers are indexed by a `u8`, so the
+/// extensions, the core attributes and the route's own headers must fit into that range together.
 const MAX_EXTENSIONS: usize = 20;
 
 #[derive(Clone, Debug)]
 pub struct CloudEventsConfig {
     pub mode: CloudEventsMode,
-    /// The attributes in the order in which they are sent, except for `time` and `datacontenttype`.
+    /// The attributes in the order in which they are sent, except for `time` and
+    /// `datacontenttype`.
     pub attributes: Vec<AttributeConfig>,
-    /// The template of `datacontenttype`. With `None`, the content type is derived from the payload column.
+    /// The template of `datacontenttype`. With `None`, the content type is derived from the
+    /// payload column.
     pub content_type: Option<TemplateText>,
 }
 
@@ -65,7 +68,8 @@ pub struct AttributeConfig {
 }
 
 impl CloudEventsConfig {
-    /// Returns the templates of all attributes, so that their columns can be checked against the outbox table.
+    /// Returns the templates of all attributes, so that their columns can be checked against the
+    /// outbox table.
     pub(super) fn templates(&self) -> impl Iterator<Item = &TemplateText> {
         let attributes = self.attributes.iter().map(|attribute| &attribute.value);
         attributes.chain(&self.content_type)

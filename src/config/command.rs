@@ -1,5 +1,5 @@
-//! Parses `password_command` and `token_command`. Each names a program that the relay runs to obtain a short-lived
-//! password or token, which the program prints.
+//! Parses `password_command` and `token_command`. Each names a program that the relay runs to
+//! obtain a short-lived password or token, which the program prints.
 //!
 //! This module withdraws the warning about an unbraced `$NAME` wherever a shell will expand the
 //! variable.
@@ -38,7 +38,8 @@ pub(super) fn parse_secret_command(field: &Field<'_>) -> Result<SecretCommand, C
         let file_name = path.rsplit('/').next().unwrap_or(path);
         SHELLS.contains(&file_name)
     };
-    // The shell need not be the first word, as in `[timeout, 5, sh, -c, SCRIPT]`. The words before it keep their warnings.
+    // The shell need not be the first word, as in `[timeout, 5, sh, -c, SCRIPT]`. The words before
+    // it keep their warnings.
     for argument in words.iter().skip_while(|word| !is_shell(word)) {
         field.context.mistakes.withdraw_warning(argument.location);
     }

@@ -1,4 +1,5 @@
-//! Parses `routes[].match`, the conditions on column values by which the router selects a route for an event.
+//! Parses `routes[].match`, the conditions on column values by which the router selects a route for
+//! an event.
 
 use regex::Regex;
 
@@ -11,8 +12,8 @@ const TABLE_PSEUDO_COLUMN: &str = "@table";
 /// One entry of a route's `match`.
 #[derive(Clone, Debug)]
 pub struct Condition {
-    /// The column to test. The name is looked up as a role first, and then as an exact column name. `@table` tests the
-    /// name of the event's table.
+    /// The column to test. The name is looked up as a role first, and then as an exact column
+    /// name. `@table` tests the name of the event's table.
     pub column: String,
     /// The values that satisfy the condition. NULL never does.
     pub accepts: MatchConfig,
@@ -30,8 +31,9 @@ pub enum MatchConfig {
 }
 
 impl MatchConfig {
-    /// Adapts the condition to a boolean column, whose values are compared as `true` and `false`. The configuration may
-    /// list those in any letter case, or use the deprecated spellings `t` and `f`.
+    /// Adapts the condition to a boolean column, whose values are compared as `true` and `false`.
+    /// The configuration may list those in any letter case, or use the deprecated spellings `t`
+    /// and `f`.
     pub fn for_boolean(&self) -> Self {
         let is_accepted = |(short, long): &(&str, &str)| {
             let is_listed = match self {
@@ -40,7 +42,8 @@ impl MatchConfig {
             };
             is_listed || self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
         };
-        // A boolean has only two values, so try both and list those that this condition accepts. `false` is first to keep the list sorted.
+        // A boolean has only two values, so try both and list those that this condition accepts.
+        // `false` is first to keep the list sorted.
         let accepted = [("f", "false"), ("t", "true")].into_iter().filter(is_accepted);
         Self::Texts(accepted.map(|(_, long)| long.to_owned()).collect())
     }
@@ -94,7 +97,8 @@ fn parse_accepted_values(value: &Field<'_>) -> Result<MatchConfig, ConfigError> 
     if texts.is_empty() {
         return Err(value.invalid("must list at least one value"));
     }
-    // Values are compared literally, so one that looks like a pattern or a comma-separated list gets a warning.
+    // Values are compared literally, so one that looks like a pattern or a comma-separated list
+    // gets a warning.
     if let Some(mistake) = wildcard::find_in_match(value, &texts) {
         value.context.mistakes.record_warning(value.location, mistake);
     }

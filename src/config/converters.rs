@@ -1,5 +1,5 @@
-//! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka Connect's converters
-//! do. Consumers then receive the same bytes as from Debezium.
+//! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka
+//! Connect's converters do. Consumers then receive the same bytes as from Debezium.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText};
@@ -18,20 +18,22 @@ const KEYS: [&str; 10] = [
     "raw_bytes",
 ];
 
-/// The converters of one route. A key, value or header whose converter is `None` keeps pgoutbox's own format.
+/// The converters of one route. A key, value or header whose converter is `None` keeps pgoutbox's
+/// own format.
 #[derive(Clone, Debug, Default)]
 pub struct ConvertersConfig {
     pub key: Option<Converter>,
     pub value: Option<Converter>,
     pub headers: Option<Converter>,
-    /// If this is set, a JSON payload is sent as a structure instead of a string, as with Debezium's
-    /// `table.expand.json.payload`.
+    /// If this is set, a JSON payload is sent as a structure instead of a string, as with
+    /// Debezium's `table.expand.json.payload`.
     pub expand_payload: Option<Expansion>,
     pub types: TypeModes,
-    /// The name of the Kafka Connect schema for a message value that wraps the payload and other columns in one object.
+    /// The name of the Kafka Connect schema for a message value that wraps the payload and other
+    /// columns in one object.
     pub schema_name: Option<TemplateText>,
-    /// The parts, key or value, in which a `bytea` is sent as raw bytes instead of through the converter. This imitates
-    /// Debezium's `BinaryDataConverter` with a delegate converter.
+    /// The parts, key or value, in which a `bytea` is sent as raw bytes instead of through the
+    /// converter. This imitates Debezium's `BinaryDataConverter` with a delegate converter.
     pub raw_bytes: Vec<RecordPart>,
 }
 
@@ -68,7 +70,8 @@ pub enum TimePrecision {
     /// The unit follows the precision of the column.
     #[default]
     Adaptive,
-    /// The unit follows the precision of the column, except that a `time` is always in microseconds.
+    /// The unit follows the precision of the column, except that a `time` is always in
+    /// microseconds.
     AdaptiveTimeMicroseconds,
     /// Kafka Connect's own types are used, which have millisecond precision.
     Connect,

@@ -1,5 +1,5 @@
-//! Parses `create_topics` of a Kafka sink and `create` of a RabbitMQ sink. With these settings, a sink creates the
-//! topics, exchanges and queues that its events need and that do not exist yet.
+//! Parses `create_topics` of a Kafka sink and `create` of a RabbitMQ sink. With these settings, a
+//! sink creates the topics, exchanges and queues that its events need and that do not exist yet.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ const MAX_REPLICATION_FACTOR: i32 = 10_000;
 pub struct CreateTopics {
     /// The number of partitions. `None` uses the brokers' `num.partitions`.
     pub partitions: Option<i32>,
-    /// The number of replicas of each partition. `None` uses the brokers' `default.replication.factor`.
+    /// The number of replicas of each partition. `None` uses the brokers'
+    /// `default.replication.factor`.
     pub replication_factor: Option<i32>,
     /// Other topic settings by their Kafka names, such as `retention.ms`.
     pub config: BTreeMap<String, String>,
@@ -33,7 +34,8 @@ pub struct CreateExchanges {
     pub exchange_type: &'static str,
     /// The queue type: `quorum`, `classic` or `stream`.
     pub queue_type: &'static str,
-    /// The queues to bind to every exchange. Each has a name, which may contain `${exchange}`, and its binding keys.
+    /// The queues to bind to every exchange. Each has a name, which may contain `${exchange}`, and
+    /// its binding keys.
     queues: Vec<(String, Vec<String>)>,
 }
 
@@ -45,9 +47,11 @@ impl CreateExchanges {
             .map(move |(name, keys)| (name.replace(EXCHANGE_PLACEHOLDER, exchange), &**keys))
     }
 
-    /// Returns the first configured queue that would receive a message with this exchange and routing key.
+    /// Returns the first configured queue that would receive a message with this exchange and
+    /// routing key.
     pub fn queue_for(&self, exchange: &str, routing_key: &str) -> Option<String> {
-        // The default exchange has an empty name, and delivers to the queue that the routing key names.
+        // The default exchange has an empty name, and delivers to the queue that the routing key
+        // names.
         if exchange.is_empty() {
             return Some(routing_key.to_owned());
         }
@@ -110,7 +114,8 @@ fn parse_queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigE
                 "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE_PLACEHOLDER}`"
             ));
         }
-        // `$exchange` without braces was probably meant as the placeholder. It is valid in a queue name, so it only gets a warning.
+        // `$exchange` without braces was probably meant as the placeholder. It is valid in a queue
+        // name, so it only gets a warning.
         if name.contains("$exchange") {
             let mistake = LikelyMistake {
                 message: format!(

@@ -1,5 +1,5 @@
-//! Defines [`ConfigError`], with which the configuration parsers report a mistake and its location, and finds the
-//! "did you mean" suggestions for misspelled names.
+//! Defines [`ConfigError`], with which the configuration parsers report a mistake and its location,
+//! and finds the "did you mean" suggestions for misspelled names.
 
 use std::error::Error;
 use std::fmt;
@@ -8,26 +8,31 @@ use std::path::{Path, PathBuf};
 use super::Location;
 use crate::primitives::failure::Failure;
 
-/// If an unknown name resembles no valid one, the error lists all valid names, provided there are at most this many.
+/// If an unknown name resembles no valid one, the error lists all valid names, provided there are
+/// at most this many.
 const MAX_LISTED_NAMES: usize = 4;
 
-/// Two names are similar if one is a prefix of the other, like `slot` and `slotname`, and that prefix is at least this long.
+/// Two names are similar if one is a prefix of the other, like `slot` and `slotname`, and that
+/// prefix is at least this long.
 const MIN_PREFIX_BYTES: usize = 3;
 
 /// The normalized Damerau-Levenshtein similarity from which one name counts as a typo of another.
 const MIN_TYPO_SIMILARITY: f64 = 0.7;
 
-/// Pairs of a key that other tools use, in [`normalized`] form, and the pgoutbox key to suggest for it.
+/// Pairs of a key that other tools use, in [`normalized`] form, and the pgoutbox key to suggest for
+/// it.
 const SYNONYMS: [(&str, &str); 4] =
     [("bootstrapservers", "brokers"), ("servers", "brokers"), ("dsn", "url"), ("uri", "url")];
 
-/// One mistake in a configuration: `pgoutbox.yaml:7:5: unknown key `slotname`, did you mean `slot`?`.
+/// One mistake in a configuration: `pgoutbox.yaml:7:5: unknown key `slotname`, did you mean
+/// `slot`?`.
 ///
 /// The text never shows a value that may be a secret, and no line of the file.
 #[derive(Debug)]
 pub struct ConfigError {
     file: Option<PathBuf>,
-    /// The position of the mistake. Its line and column are 0 if the mistake is not at one position in the file.
+    /// The position of the mistake. Its line and column are 0 if the mistake is not at one
+    /// position in the file.
     pub location: Location,
     pub message: String,
 }
@@ -37,10 +42,11 @@ impl ConfigError {
         Self { file: None, location, message: message.into() }
     }
 
-    /// Returns the error for an unknown `name`, where `kind` says what it should name, such as "key" or "sink".
+    /// Returns the error for an unknown `name`, where `kind` says what it should name, such as
+    /// "key" or "sink".
     ///
-    /// The message suggests the most similar of the `known` names. If none is similar and there are only a few, it lists
-    /// them all, because the key may be at the wrong level of nesting.
+    /// The message suggests the most similar of the `known` names. If none is similar and there are
+    /// only a few, it lists them all, because the key may be at the wrong level of nesting.
     pub(crate) fn unknown<'a>(
         location: Location,
         kind: &str,
@@ -103,7 +109,8 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// Returns the candidate that is most similar to `name`, or `None` if none is similar enough to suggest.
+/// Returns the candidate that is most similar to `name`, or `None` if none is similar enough to
+/// suggest.
 pub(crate) fn most_similar<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -117,23 +124,26 @@ pub(crate) fn most_similar<'a>(
         .map(|(_, candidate)| candidate)
 }
 
-/// Returns the suggestion to append to a message about an unknown name, or an empty string if there is none.
+/// Returns the suggestion to append to a message about an unknown name, or an empty string if there
+/// is none.
 pub(crate) fn did_you_mean(suggestion: Option<&str>) -> String {
     suggestion.map_or_else(String::new, |suggestion| format!(", did you mean `{suggestion}`?"))
 }
 
-/// Lowercases `name` and removes its separators, where most mistakes are, as in `windowBytes` or `order-by`.
+/// Lowercases `name` and removes its separators, where most mistakes are, as in `windowBytes` or
+/// `order-by`.
 fn normalized(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Scores the similarity of two names from 0 to 1. Returns `None` unless one is a prefix or a likely typo of the other,
-/// so that `aggregate_id` is not suggested for `aggregate_type`.
+/// Scores the similarity of two names from 0 to 1. Returns `None` unless one is a prefix or a
+/// likely typo of the other, so that `aggregate_id` is not suggested for `aggregate_type`.
 fn similarity(a: &str, b: &str) -> Option<f64> {
     let is_prefix =
         a.len().min(b.len()) >= MIN_PREFIX_BYTES && (a.starts_with(b) || b.starts_with(a));
     let is_typo = strsim::normalized_damerau_levenshtein(a, b) >= MIN_TYPO_SIMILARITY;
-    // The score only ranks the candidates that qualify. Jaro-Winkler favors those that begin with the same letters.
+    // The score only ranks the candidates that qualify. Jaro-Winkler favors those that begin with
+    // the same letters.
     (is_prefix || is_typo).then(|| strsim::jaro_winkler(a, b))
 }
 

@@ -1,10 +1,11 @@
-//! Expands the references `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` in configuration values.
+//! Expands the references `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` in configuration
+//! values.
 //!
 //! It also splits templates into literals and placeholders. A [`Field`] calls this module whenever
 //! a parser reads a scalar.
 //!
-//! A scalar is expanded after the YAML has been parsed. The substituted text cannot add keys and is not expanded again,
-//! so a secret may contain anything, including `${`.
+//! A scalar is expanded after the YAML has been parsed. The substituted text cannot add keys and is
+//! not expanded again, so a secret may contain anything, including `${`.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -21,8 +22,8 @@ use super::{ConfigError, TemplatePart, WatchedFile, unbraced};
 /// The maximum size of the text that variables and files may add to one configuration.
 const MAX_EXPANDED_BYTES: usize = 64 * MIB;
 
-/// The state that all fields share while one file is parsed. It supplies the values of references, and collects what
-/// the parsers find along the way.
+/// The state that all fields share while one file is parsed. It supplies the values of references,
+/// and collects what the parsers find along the way.
 pub(super) struct ParseContext<'a> {
     /// Looks up an environment variable.
     pub(super) env: &'a dyn Fn(&str) -> Option<String>,
@@ -64,9 +65,10 @@ impl<'a> ParseContext<'a> {
 
     /// Expands the environment variables in `text` for `config show`.
     ///
-    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. A reference to an unset variable is left too.
-    /// A reference is also kept if its value contains a `$`, or if a `$` directly precedes it. Substituting the value could then form
-    /// a new `${…}` or `$$`, and the output would mean something else when it is parsed again.
+    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. A reference to an
+    /// unset variable is left too. A reference is also kept if its value contains a `$`, or if
+    /// a `$` directly precedes it. Substituting the value could then form a new `${…}` or `$$`,
+    /// and the output would mean something else when it is parsed again.
     pub(super) fn expand_for_display(&self, text: &str) -> String {
         let mut resolved = String::new();
         let mut rest = text;
@@ -86,7 +88,8 @@ impl<'a> ParseContext<'a> {
         resolved + rest
     }
 
-    /// Returns the field's text with all references expanded. Placeholders are an error, except that `${$}` is a `$`.
+    /// Returns the field's text with all references expanded. Placeholders are an error, except
+    /// that `${$}` is a `$`.
     pub(super) fn expand_text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
         self.update_missing_braces_warning(field, unbraced::find_in_text(field));
         // The error does not quote the placeholder's name, which may be a part of a secret.
@@ -117,10 +120,12 @@ impl<'a> ParseContext<'a> {
         self.expand_parts(field, dollar_escape, parse_placeholder)
     }
 
-    /// Sets the field's warning about a `$NAME` that lacks its braces, or clears it if `mistake` is `None`.
+    /// Sets the field's warning about a `$NAME` that lacks its braces, or clears it if `mistake` is
+    /// `None`.
     ///
-    /// Clearing is needed because a field can be read twice. An HTTP sink's URL is first parsed as a template, only to reject
-    /// placeholders, and is then read as plain text. A warning that applies only to templates must not remain after that.
+    /// Clearing is needed because a field can be read twice. An HTTP sink's URL is first parsed as
+    /// a template, only to reject placeholders, and is then read as plain text. A warning that
+    /// applies only to templates must not remain after that.
     fn update_missing_braces_warning(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
         match mistake {
             Some(mistake) => self.mistakes.record_warning(field.location, mistake),
@@ -128,8 +133,8 @@ impl<'a> ParseContext<'a> {
         }
     }
 
-    /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture group becomes a
-    /// placeholder, with an empty list of filters such as `|lower`.
+    /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture
+    /// group becomes a placeholder, with an empty list of filters such as `|lower`.
     pub(super) fn expand_replacement(
         &self,
         field: &Field<'_>,
@@ -140,10 +145,11 @@ impl<'a> ParseContext<'a> {
         })
     }
 
-    /// Splits the field's text into literals and placeholders. References become literals, and adjacent literals are merged.
+    /// Splits the field's text into literals and placeholders. References become literals, and
+    /// adjacent literals are merged.
     ///
-    /// `dollar_escape` is the sequence that stands for one literal `$`. `parse_placeholder` gets the content of each
-    /// `${…}` that begins with neither `env:` nor `file:`.
+    /// `dollar_escape` is the sequence that stands for one literal `$`. `parse_placeholder` gets
+    /// the content of each `${…}` that begins with neither `env:` nor `file:`.
     fn expand_parts(
         &self,
         field: &Field<'_>,
@@ -157,7 +163,8 @@ impl<'a> ParseContext<'a> {
             let (before, from_dollar) = rest.split_at(dollar_index);
             push_literal(&mut parts, before);
             let Some(reference) = from_dollar.strip_prefix("${") else {
-                // A `$` without a brace is literal. Skip the whole escape sequence if it starts here, and otherwise only the `$`.
+                // A `$` without a brace is literal. Skip the whole escape sequence if it starts
+                // here, and otherwise only the `$`.
                 push_literal(&mut parts, "$");
                 rest = from_dollar
                     .strip_prefix(dollar_escape)
@@ -200,7 +207,8 @@ impl<'a> ParseContext<'a> {
         Ok(parts)
     }
 
-    /// Passes `expansion` through, and adds its size to the file's total. Fails if the total exceeds [`MAX_EXPANDED_BYTES`].
+    /// Passes `expansion` through, and adds its size to the file's total. Fails if the total
+    /// exceeds [`MAX_EXPANDED_BYTES`].
     fn enforce_size_limit(&self, expansion: Result<String, String>) -> Result<String, String> {
         let text = expansion?;
         self.expanded_bytes.set(self.expanded_bytes.get().saturating_add(text.len()));
@@ -213,8 +221,9 @@ impl<'a> ParseContext<'a> {
         Ok(text)
     }
 
-    /// Looks up `reference`, which is `NAME` or `NAME:-default`. As in a shell, the default also replaces an empty value.
-    /// If there is neither a value nor a default, `on_unset` gets the error message and decides the result.
+    /// Looks up `reference`, which is `NAME` or `NAME:-default`. As in a shell, the default also
+    /// replaces an empty value. If there is neither a value nor a default, `on_unset` gets the
+    /// error message and decides the result.
     fn expand_variable(
         &self,
         reference: &str,
@@ -236,7 +245,8 @@ impl<'a> ParseContext<'a> {
         }
     }
 
-    /// Reads the file at `path`, adds it to the watched files, and returns its text without one trailing newline.
+    /// Reads the file at `path`, adds it to the watched files, and returns its text without one
+    /// trailing newline.
     pub(super) fn read_and_watch_file(&self, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
@@ -246,7 +256,8 @@ impl<'a> ParseContext<'a> {
             .map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
         self.watched_files.borrow_mut().push(WatchedFile::new(file, text.as_bytes()));
         let text = without_newline(&text);
-        // An empty file may be a secret that has not been written yet, which must not be used as an empty password.
+        // An empty file may be a secret that has not been written yet, which must not be used as an
+        // empty password.
         if text.is_empty() { Err(format!("file `{path}` is empty")) } else { Ok(text.to_owned()) }
     }
 }
@@ -283,8 +294,8 @@ mod tests {
         ParseContext::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
     }
 
-    /// Expands `text` as a YAML document that consists of one quoted string. An error begins with `line:column`. The opening quote
-    /// is in column 1, so `text` starts in column 2.
+    /// Expands `text` as a YAML document that consists of one quoted string. An error begins with
+    /// `line:column`. The opening quote is in column 1, so `text` starts in column 2.
     fn expand_with(text: &str, expander: &ParseContext<'_>) -> Result<String, String> {
         let text = serde_json::to_string(text).unwrap();
         let field = yaml::parse(&text, expander).unwrap();
@@ -361,7 +372,8 @@ mod tests {
         let literal = |text: &str| TemplatePart::Literal(text.to_owned());
         let filters = Vec::new();
         let placeholder = TemplatePart::Placeholder("event_type".to_owned(), filters);
-        // The leading `$$` becomes one `$`, which the variable's value `${id}` and a dot follow in the same literal.
+        // The leading `$$` becomes one `$`, which the variable's value `${id}` and a dot follow in
+        // the same literal.
         assert_eq!(template.unwrap().parts, [literal("$${id}."), placeholder, literal("$.$")]);
     }
 }

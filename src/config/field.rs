@@ -1,7 +1,9 @@
-//! Provides the typed accessors with which the parser of every section reads the configuration file.
+//! Provides the typed accessors with which the parser of every section reads the configuration
+//! file.
 //!
-//! A [`Field`] is one YAML value, and [`Fields`] looks up the entries of a map. Errors name the value's path and
-//! location. The accessors also record the keys, defaults and secrets that `config show` needs.
+//! A [`Field`] is one YAML value, and [`Fields`] looks up the entries of a map. Errors name the
+//! value's path and location. The accessors also record the keys, defaults and secrets that `config
+//! show` needs.
 
 use std::time::Duration;
 
@@ -15,8 +17,8 @@ pub(super) const MIB: usize = 1 << 20;
 pub(super) const PIB: usize = 1 << 50;
 pub(super) const EIB: usize = 1 << 60;
 
-/// The keys that are reserved for future releases. If such a key appears in a map that does not allow it, the error says that it is
-/// not supported yet, instead of suggesting another spelling.
+/// The keys that are reserved for future releases. If such a key appears in a map that does not
+/// allow it, the error says that it is not supported yet, instead of suggesting another spelling.
 const RESERVED_KEYS: [&str; 2] = ["delivery", "messages"];
 
 /// One YAML value of the file, with its location.
@@ -40,7 +42,8 @@ pub(super) enum Yaml<'a> {
     /// A string, number or boolean, as text.
     Scalar {
         text: String,
-        /// The location of the text's first character. It is `None` if the text has escapes or spans several lines.
+        /// The location of the text's first character. It is `None` if the text has escapes or
+        /// spans several lines.
         text_start: Option<Location>,
     },
     List(Vec<Field<'a>>),
@@ -57,7 +60,8 @@ impl<'a> Field<'a> {
         Self { path, key_location: location, location, yaml, context }
     }
 
-    /// Reads the value as a map, and rejects any key that is not `known`. An empty value is an empty map.
+    /// Reads the value as a map, and rejects any key that is not `known`. An empty value is an
+    /// empty map.
     pub(super) fn map_with_keys(&self, known: &[&str]) -> Result<Fields<'_>, ConfigError> {
         let fields = self.map_with_any_keys()?;
         for (key, value) in fields.entries.iter().filter(|(key, _)| !known.contains(&key.as_str()))
@@ -74,7 +78,8 @@ impl<'a> Field<'a> {
         Ok(fields)
     }
 
-    /// Reads the value as a map without checking its keys, for maps that mix known keys with user-defined names.
+    /// Reads the value as a map without checking its keys, for maps that mix known keys with
+    /// user-defined names.
     pub(super) fn map_with_any_keys(&self) -> Result<Fields<'_>, ConfigError> {
         Ok(Fields { field: self, entries: self.entries()? })
     }
@@ -117,7 +122,8 @@ impl<'a> Field<'a> {
         self.context.expand_text(self)
     }
 
-    /// Converts the expanded text with `parse`. If that returns `None`, the error states `requirement`.
+    /// Converts the expanded text with `parse`. If that returns `None`, the error states
+    /// `requirement`.
     pub(super) fn parse_text<T>(
         &self,
         requirement: &str,
@@ -126,7 +132,8 @@ impl<'a> Field<'a> {
         parse(&self.text()?).ok_or_else(|| self.invalid(requirement))
     }
 
-    /// Returns the expanded text if `is_valid` accepts it. Otherwise, the error states `requirement`.
+    /// Returns the expanded text if `is_valid` accepts it. Otherwise, the error states
+    /// `requirement`.
     pub(super) fn valid_text(
         &self,
         requirement: &str,
@@ -143,8 +150,8 @@ impl<'a> Field<'a> {
         self.treat_as_secret().text().map(Secret::new)
     }
 
-    /// Reads a secret for the header `Authorization: Bearer …`. It is validated here, because an invalid character
-    /// would otherwise be noticed only when a request is sent.
+    /// Reads a secret for the header `Authorization: Bearer …`. It is validated here, because an
+    /// invalid character would otherwise be noticed only when a request is sent.
     pub(super) fn bearer_token(&self) -> Result<Secret, ConfigError> {
         let is_visible = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
         let requirement = "must contain only visible ASCII characters";
@@ -168,9 +175,11 @@ impl<'a> Field<'a> {
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })
     }
 
-    /// Reads the bare name of a column or role, and returns a template that has only the placeholder for it.
+    /// Reads the bare name of a column or role, and returns a template that has only the
+    /// placeholder for it.
     pub(super) fn column_template(&self) -> Result<TemplateText, ConfigError> {
-        // `${name}` is a mistake here, but `${env:…}` and `${file:…}`, which have a colon, may supply the name.
+        // `${name}` is a mistake here, but `${env:…}` and `${file:…}`, which have a colon, may
+        // supply the name.
         if let Some(rest) = self.unexpanded_text()?.strip_prefix("${")
             && let Some(name) = rest.strip_suffix('}')
             && !name.contains(':')
@@ -223,8 +232,8 @@ impl<'a> Field<'a> {
         self.parse_text("must be a positive integer", count)
     }
 
-    /// Returns the value that `choices` pairs with the field's text. All spellings of a boolean are equivalent, so `yes`
-    /// selects the choice `true` or `on`.
+    /// Returns the value that `choices` pairs with the field's text. All spellings of a boolean are
+    /// equivalent, so `yes` selects the choice `true` or `on`.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
         // A test compares the recorded choices with those in the configuration's JSON Schema.
         #[cfg(test)]
@@ -264,7 +273,8 @@ impl<'a> Field<'a> {
         matches!(self.yaml, Yaml::Map(_))
     }
 
-    /// Returns an error at this value. The message is its path followed by `requirement`, such as "must not be empty".
+    /// Returns an error at this value. The message is its path followed by `requirement`, such as
+    /// "must not be empty".
     pub(super) fn invalid(&self, requirement: &str) -> ConfigError {
         ConfigError::invalid(self.location, format!("`{}` {requirement}", self.path))
     }
@@ -281,7 +291,8 @@ impl<'a> Field<'a> {
         ConfigError::invalid(self.location, message)
     }
 
-    /// Parses `yaml` as the default value of `key` in this map. The result has the key's path, but no location.
+    /// Parses `yaml` as the default value of `key` in this map. The result has the key's path, but
+    /// no location.
     pub(super) fn default_field(
         &self,
         key: &str,
@@ -312,8 +323,8 @@ impl<'a> Field<'a> {
         self.path = path;
     }
 
-    /// Returns the location of the byte at `offset` in this scalar's text. If the text has escapes or spans several
-    /// lines, it returns the location of the whole value.
+    /// Returns the location of the byte at `offset` in this scalar's text. If the text has escapes
+    /// or spans several lines, it returns the location of the whole value.
     pub(super) fn location_within(&self, offset: usize) -> Location {
         let Yaml::Scalar { text, text_start: Some(begin) } = &self.yaml else {
             return self.location;
@@ -337,7 +348,8 @@ impl<'a> Fields<'a> {
         self.entries.iter().find(|(known, _)| known == key).map(|(_, value)| value)
     }
 
-    /// Returns the field of a required key. Unlike [`Fields::require`], it fails even during an inspection.
+    /// Returns the field of a required key. Unlike [`Fields::require`], it fails even during an
+    /// inspection.
     pub(super) fn need(&self, key: &str) -> Result<&'a Field<'a>, ConfigError> {
         self.get(key).ok_or_else(|| {
             let message = format!("`{}` is missing", join_path(&self.field.path, key));
@@ -345,8 +357,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Parses the value of an optional key with `read`. Returns `None` if the key is absent. If the value is invalid, an inspection
-    /// records the error and also gets `None`.
+    /// Parses the value of an optional key with `read`. Returns `None` if the key is absent. If the
+    /// value is invalid, an inspection records the error and also gets `None`.
     pub(super) fn read<T>(
         &self,
         key: &str,
@@ -355,23 +367,25 @@ impl<'a> Fields<'a> {
         self.get(key).map_or(Ok(None), |value| value.read_or_record_error(read))
     }
 
-    /// Parses the value of a required key with `read`, and fails if it is missing or invalid. An inspection records that error instead,
-    /// and continues as if the value were the YAML text `substitute`.
+    /// Parses the value of a required key with `read`, and fails if it is missing or invalid. An
+    /// inspection records that error instead, and continues as if the value were the YAML text
+    /// `substitute`.
     pub(super) fn require<T>(
         &self,
         key: &str,
         substitute: &'static str,
         read: impl Fn(&Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<T, ConfigError> {
-        // This only checks that the key is present. If it is not, only an inspection gets past this line.
+        // This only checks that the key is present. If it is not, only an inspection gets past this
+        // line.
         self.field.read_or_record_error(|_| self.need(key))?;
         self.read_or(key, substitute, read)
     }
 
     /// Parses the value of `key` with `read`, or parses `default` if the key is absent.
     ///
-    /// The default is YAML, so that `config show` can print it. Use this method for every default that does not depend
-    /// on other keys.
+    /// The default is YAML, so that `config show` can print it. Use this method for every default
+    /// that does not depend on other keys.
     pub(super) fn read_or<T>(
         &self,
         key: &str,
@@ -386,7 +400,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Parses a boolean in the spellings of YAML 1.1. All are accepted, because tools such as Helm rewrite one as another.
+/// Parses a boolean in the spellings of YAML 1.1. All are accepted, because tools such as Helm
+/// rewrite one as another.
 pub(super) fn parse_boolean(text: &str) -> Option<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "yes" | "on" => Some(true),

@@ -13,7 +13,8 @@ use super::{
     Config, ConfigError, HttpTls, Secret, environment, http, read_file, shard, text, yaml,
 };
 
-/// The text of a configuration file. It is read once, so that its digest describes exactly what is parsed.
+/// The text of a configuration file. It is read once, so that its digest describes exactly what is
+/// parsed.
 pub struct ConfigFile {
     path: PathBuf,
     text: String,
@@ -22,11 +23,13 @@ pub struct ConfigFile {
 /// The settings with which a command reaches a relay's HTTP endpoint, and recognizes the relay.
 #[derive(Debug)]
 pub struct RelayAccess {
-    /// The listen address of the selected shard, or of each shard if none is selected. It is empty with `http.listen: off`.
+    /// The listen address of the selected shard, or of each shard if none is selected. It is empty
+    /// with `http.listen: off`.
     pub addresses: Vec<SocketAddr>,
     pub token: Option<Secret>,
     pub tls: Option<HttpTls>,
-    /// The relay's name. Like `slot` and `group`, it is `None` if the file omits it or it cannot be resolved.
+    /// The relay's name. Like `slot` and `group`, it is `None` if the file omits it or it cannot
+    /// be resolved.
     pub name: Option<String>,
     pub slot: Option<String>,
     /// The Cassandra consumer group.
@@ -44,7 +47,8 @@ impl ConfigFile {
         hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Parses the whole file, with the process's environment variables. `shard_flag` is the value of `--shard`.
+    /// Parses the whole file, with the process's environment variables. `shard_flag` is the value
+    /// of `--shard`.
     pub fn parse(&self, shard_flag: Option<u32>) -> Result<Config, ConfigError> {
         let env = environment(shard_flag);
         let config = Config::parse(&self.text, Some(self.path.clone()), &env)?;

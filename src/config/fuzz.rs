@@ -1,8 +1,8 @@
-//! Provides the fuzz target for the configuration parser, which `fuzz/` and `tests/fuzz.rs` run, and helpers with which
-//! other fuzz targets build configurations.
+//! Provides the fuzz target for the configuration parser, which `fuzz/` and `tests/fuzz.rs` run,
+//! and helpers with which other fuzz targets build configurations.
 //!
-//! Any input must yield an error or a configuration that survives a round trip through `config show`. Neither the
-//! error nor that output may reveal a secret.
+//! Any input must yield an error or a configuration that survives a round trip through `config
+//! show`. Neither the error nor that output may reveal a secret.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use super::expand::ParseContext;
 use super::{Config, route, yaml};
 
-/// The content of every file that a configuration references. Finding it in the output shows a leak.
+/// The content of every file that a configuration references. Finding it in the output shows a
+/// leak.
 const SECRET_FILE_CONTENT: &str = "hush-hush";
 
 /// Parses a configuration with an empty environment and without disk access.
@@ -23,8 +24,8 @@ fn read_fake_file(_: &Path) -> io::Result<String> {
     Ok(SECRET_FILE_CONTENT.to_owned())
 }
 
-/// Returns a copy of `config` with the `routes` section of the YAML `text`, or `None` if that is invalid. This is about
-/// a hundred times faster than parsing a whole configuration.
+/// Returns a copy of `config` with the `routes` section of the YAML `text`, or `None` if that is
+/// invalid. This is about a hundred times faster than parsing a whole configuration.
 pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
     let base_dir = PathBuf::new();
     let context = ParseContext::new(&|_variable| None, &read_fake_file, base_dir);
@@ -36,9 +37,11 @@ pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
     Some(Config { routes, ..config.clone() })
 }
 
-/// Whether `text` uses `${file:…}` for a setting other than a password or a token. An error may quote such a value.
+/// Whether `text` uses `${file:…}` for a setting other than a password or a token. An error may
+/// quote such a value.
 fn reads_non_secret_from_file(text: &str) -> bool {
-    // Every piece but the last is the text before a file reference, and so ends with the key of that setting.
+    // Every piece but the last is the text before a file reference, and so ends with the key of
+    // that setting.
     let mut prefixes: Vec<&str> = text.split("${file:").collect();
     prefixes.pop();
     let ends_with_secret_key =
@@ -46,7 +49,8 @@ fn reads_non_secret_from_file(text: &str) -> bool {
     prefixes.iter().any(|text| !ends_with_secret_key(text.trim_end_matches(['"', '\''])))
 }
 
-/// Parses `bytes` as a configuration, and panics if a secret leaks or the round trip changes the result.
+/// Parses `bytes` as a configuration, and panics if a secret leaks or the round trip changes the
+/// result.
 pub fn configuration(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     // An input that contains the secret itself would be mistaken for a leak.

@@ -1,5 +1,5 @@
-//! Parses the `http` section, which configures the relay's own endpoint for metrics, health probes, status and
-//! operators' requests.
+//! Parses the `http` section, which configures the relay's own endpoint for metrics, health probes,
+//! status and operators' requests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -8,7 +8,8 @@ use super::field::{Field, parse_boolean};
 use super::tls::parse_tls;
 use super::{ConfigError, Location, Secret, TlsFiles};
 
-/// The variable with the IP address at which Kubernetes probes and Prometheus reach the pod. The Helm chart sets it.
+/// The variable with the IP address at which Kubernetes probes and Prometheus reach the pod. The
+/// Helm chart sets it.
 const POD_IP_VARIABLE: &str = "PGOUTBOX_POD_IP";
 
 /// The parsed section, which `config::root` copies into the configuration.
@@ -28,16 +29,18 @@ pub(super) struct HttpSettings {
 pub struct HttpTls {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// The CA that CLI commands trust when they connect to the endpoint. They need it only if the running relay presents a
-    /// certificate other than the one in `cert_file`.
+    /// The CA that CLI commands trust when they connect to the endpoint. They need it only if the
+    /// running relay presents a certificate other than the one in `cert_file`.
     pub ca_file: Option<PathBuf>,
 }
 
 impl HttpTls {
-    /// Returns the TLS settings with which CLI commands connect to the endpoint, without a client certificate (`identity`).
+    /// Returns the TLS settings with which CLI commands connect to the endpoint, without a client
+    /// certificate (`identity`).
     ///
-    /// Commands connect by IP address, which certificates rarely name, so the usual host name check would fail. The certificate in
-    /// `cert_file` is therefore *pinned*, which means that it is trusted whatever its issuer and host names.
+    /// Commands connect by IP address, which certificates rarely name, so the usual host name check
+    /// would fail. The certificate in `cert_file` is therefore *pinned*, which means that it is
+    /// trusted whatever its issuer and host names.
     pub fn client_settings(&self) -> TlsFiles {
         TlsFiles {
             ca_file: self.ca_file.clone(),
@@ -66,8 +69,8 @@ pub(super) fn parse_http(field: &Field<'_>) -> Result<HttpSettings, ConfigError>
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |field| field.choice(&yes_no))?;
-    // In a pod, probes connect to the pod's address, but CLI commands and `kubectl port-forward` connect to loopback. The wildcard
-    // address of the pod's IP family serves both.
+    // In a pod, probes connect to the pod's address, but CLI commands and `kubectl port-forward`
+    // connect to loopback. The wildcard address of the pod's IP family serves both.
     let default = match pod_ip(field)? {
         None => "127.0.0.1:7432",
         Some(IpAddr::V4(_)) => "0.0.0.0:7432",
@@ -81,7 +84,8 @@ pub(super) fn parse_http(field: &Field<'_>) -> Result<HttpSettings, ConfigError>
     })
 }
 
-/// Returns the address in [`POD_IP_VARIABLE`], if it is set. `field` only provides access to the environment.
+/// Returns the address in [`POD_IP_VARIABLE`], if it is set. `field` only provides access to the
+/// environment.
 pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
     let text = (field.context.env)(POD_IP_VARIABLE).filter(|text| !text.is_empty());
     text.map(|text| text.parse()).transpose().map_err(|_| {
@@ -101,8 +105,9 @@ fn parse_listen_address(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigE
             return Some(None);
         }
         let address = match text.rsplit_once(':')? {
-            // In an IPv6 pod, `0.0.0.0` is replaced with `[::]`, because probes could not reach an IPv4 listener there. This case is needed
-            // because the Helm chart writes `0.0.0.0`, to stay compatible with older pgoutbox images.
+            // In an IPv6 pod, `0.0.0.0` is replaced with `[::]`, because probes could not reach an
+            // IPv4 listener there. This case is needed because the Helm chart writes
+            // `0.0.0.0`, to stay compatible with older pgoutbox images.
             ("" | "0.0.0.0", port) => format!("{wildcard_host}:{port}"),
             (host, port) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
             _ => text.to_owned(),

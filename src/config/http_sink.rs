@@ -1,7 +1,7 @@
 //! Parses `sinks.NAME.http`, a sink that sends events as webhooks, and the `path` of its routes.
 //!
-//! Paths and headers can contain values from rows. The rules here keep such a value from redirecting a request, or from
-//! changing its framing or credentials.
+//! Paths and headers can contain values from rows. The rules here keep such a value from
+//! redirecting a request, or from changing its framing or credentials.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ const PROTOCOL_HEADERS: [&str; 11] = [
     "webhook-signature",
     "webhook-timestamp",
 ];
-/// The headers that choose the receiver or identify the sender. Only the sink's settings may set them, never a row.
+/// The headers that choose the receiver or identify the sender. Only the sink's settings may set
+/// them, never a row.
 const SINK_ONLY_HEADERS: [&str; 8] = [
     "authorization",
     "cookie",
@@ -49,7 +50,8 @@ const SINK_ONLY_HEADER_PREFIXES: [&str; 3] = ["proxy-", "x-forwarded-", "x-http-
 #[derive(Clone, Debug)]
 pub struct HttpSinkConfig {
     pub endpoint: EndpointConfig,
-    /// The headers that are added to every request. Their values are flagged as sensitive, so `Debug` hides them.
+    /// The headers that are added to every request. Their values are flagged as sensitive, so
+    /// `Debug` hides them.
     pub headers: HeaderMap,
     /// The keys with which each request is signed, in the header `webhook-signature`.
     pub signing_keys: Vec<hmac::Key>,
@@ -59,7 +61,8 @@ pub struct HttpSinkConfig {
     pub concurrency: usize,
 }
 
-/// The rules for this sink's destinations, which are paths below its URL. A request has no message key.
+/// The rules for this sink's destinations, which are paths below its URL. A request has no message
+/// key.
 pub(super) static PATH_RULES: NameRules = NameRules {
     word: "path",
     requirement: "at most 2048 URL characters that begin with `/` or `?`, with no segment that is empty, `.` or `..`, \
@@ -73,7 +76,8 @@ pub(super) static PATH_RULES: NameRules = NameRules {
 };
 
 impl HttpSinkConfig {
-    /// Parses the name of a header that a route or a row sets. Returns `None` if it is invalid or reserved.
+    /// Parses the name of a header that a route or a row sets. Returns `None` if it is invalid or
+    /// reserved.
     pub fn event_header(name: &str) -> Option<HeaderName> {
         HeaderName::try_from(name).ok().filter(|name| {
             let name = name.as_str();
@@ -133,7 +137,8 @@ fn parse_headers(field: &Field<'_>) -> Result<HeaderMap, ConfigError> {
     field.map_entries()?.into_iter().map(header).collect()
 }
 
-/// Parses a signing secret in the Standard Webhooks format: Base64 with the optional prefix `whsec_`.
+/// Parses a signing secret in the Standard Webhooks format: Base64 with the optional prefix
+/// `whsec_`.
 fn parse_signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
     let requirement = "must be at least 24 bytes in base64: generate one with `echo whsec_$(openssl rand -base64 32)`";
     field.treat_as_secret().parse_text(requirement, |text| {
@@ -167,8 +172,9 @@ fn is_valid_path(text: &str) -> bool {
 
 /// Percent-encodes a column's `value`, which follows `before` in the rendered path.
 ///
-/// Outside the query, it returns `None` for a value that is empty or has a slash or backslash. Encoding a slash is not
-/// enough, because nginx and other servers decode it before they match the path.
+/// Outside the query, it returns `None` for a value that is empty or has a slash or backslash.
+/// Encoding a slash is not enough, because nginx and other servers decode it before they match the
+/// path.
 fn escape_path_value(before: &[u8], value: &[u8]) -> Option<String> {
     let is_one_segment = !value.is_empty() && !value.iter().any(|byte| b"/\\".contains(byte));
     let is_in_query = before.contains(&b'?');

@@ -1,5 +1,5 @@
-//! Detects changes in the files that are read only once per configuration, such as secrets in `${file:…}` and Kafka's
-//! certificates.
+//! Detects changes in the files that are read only once per configuration, such as secrets in
+//! `${file:…}` and Kafka's certificates.
 //!
 //! A secret store or Kubernetes can replace them without notice. The relay therefore keeps a hash
 //! of each file, checks it periodically, and reloads when it differs. A file that is read again for
@@ -25,8 +25,8 @@ impl WatchedFile {
         &self.path
     }
 
-    /// Whether the file's content has changed. An unreadable file counts as unchanged: either it is being replaced, or
-    /// the code that needs it will report the error.
+    /// Whether the file's content has changed. An unreadable file counts as unchanged: either it is
+    /// being replaced, or the code that needs it will report the error.
     pub fn has_changed(&self) -> bool {
         let Ok(content) = std::fs::read(&self.path) else { return false };
         let current = Self::new(self.path.clone(), &content);

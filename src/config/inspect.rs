@@ -41,7 +41,8 @@ pub(super) struct InspectionLog {
 }
 
 impl Inspection {
-    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file cannot be read.
+    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file
+    /// cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         Ok(Self::from_text(&super::read_file(file)?, file, &super::environment(shard_flag)))
     }
@@ -92,8 +93,8 @@ impl Inspection {
 }
 
 impl Field<'_> {
-    /// Parses this value with `read`. During an inspection, an error is recorded and the result is `Ok(None)`.
-    /// Otherwise, the error is returned.
+    /// Parses this value with `read`. During an inspection, an error is recorded and the result is
+    /// `Ok(None)`. Otherwise, the error is returned.
     pub(super) fn read_or_record_error<'s, T>(
         &'s self,
         read: impl FnOnce(&'s Self) -> Result<T, ConfigError>,
@@ -101,8 +102,9 @@ impl Field<'_> {
         let errors_before = self.recorded_error_count();
         match read(self) {
             Ok(value) => Ok(Some(value)),
-            // The error is about this whole map or list, and `read` has already recorded an error in one of its entries. The error about
-            // the whole is probably just a consequence, so it is dropped.
+            // The error is about this whole map or list, and `read` has already recorded an error
+            // in one of its entries. The error about the whole is probably just a
+            // consequence, so it is dropped.
             Err(error)
                 if error.location == self.location
                     && self.recorded_error_count() > errors_before =>
@@ -113,20 +115,23 @@ impl Field<'_> {
         }
     }
 
-    /// Records `error` during an inspection, so that parsing continues. Otherwise, it returns the error.
+    /// Records `error` during an inspection, so that parsing continues. Otherwise, it returns the
+    /// error.
     pub(super) fn fail_or_record(&self, error: ConfigError) -> Result<(), ConfigError> {
         let Some(log) = &self.context.inspection_log else { return Err(error) };
         log.errors.borrow_mut().push(error);
         Ok(())
     }
 
-    /// Returns the number of errors that have been recorded for the whole file. It is 0 outside an inspection.
+    /// Returns the number of errors that have been recorded for the whole file. It is 0 outside an
+    /// inspection.
     pub(super) fn recorded_error_count(&self) -> usize {
         self.context.inspection_log.as_ref().map_or(0, |log| log.errors.borrow().len())
     }
 
-    /// Handles a variable or file in this value that is unavailable for `reason`. An inspection records that once per
-    /// value, and gets a substitute text. Otherwise, `reason` is returned as the error.
+    /// Handles a variable or file in this value that is unavailable for `reason`. An inspection
+    /// records that once per value, and gets a substitute text. Otherwise, `reason` is returned
+    /// as the error.
     pub(super) fn fail_or_substitute(&self, reason: String) -> Result<String, String> {
         let Some(log) = &self.context.inspection_log else { return Err(reason) };
         let mut recorded = log.unresolved.borrow_mut();

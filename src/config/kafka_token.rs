@@ -1,7 +1,8 @@
 //! Parses the settings that say how a Kafka sink obtains its tokens for SASL OAUTHBEARER.
 //!
-//! The settings use librdkafka's property names. librdkafka would need libcurl to fetch tokens, so the relay fetches them
-//! itself. The token properties are therefore removed before the sink's other properties are passed to librdkafka.
+//! The settings use librdkafka's property names. librdkafka would need libcurl to fetch tokens, so
+//! the relay fetches them itself. The token properties are therefore removed before the sink's
+//! other properties are passed to librdkafka.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +13,8 @@ use super::{AwsIam, ConfigError, Secret, SecretCommand, TlsFiles, http_address};
 
 const PREFIX: &str = "sasl.oauthbearer.";
 
-/// The property that names the CA certificates for the token endpoint. It does not apply to the brokers.
+/// The property that names the CA certificates for the token endpoint. It does not apply to the
+/// brokers.
 const CA_FILE_PROPERTY: &str = "https.ca.location";
 
 /// The token properties that the relay supports, without their [`PREFIX`].
@@ -31,9 +33,11 @@ pub struct KafkaTokens {
 pub enum TokenSource {
     /// A program prints the token.
     Command(SecretCommand),
-    /// The relay requests the token with the OAuth client credentials grant (RFC 6749, section 4.4).
+    /// The relay requests the token with the OAuth client credentials grant (RFC 6749, section
+    /// 4.4).
     Oidc(OidcClient),
-    /// The relay signs a token for Amazon MSK itself, with the AWS credentials from its environment.
+    /// The relay signs a token for Amazon MSK itself, with the AWS credentials from its
+    /// environment.
     MskIam(AwsIam),
 }
 
@@ -53,8 +57,9 @@ pub(super) fn is_unsupported_property(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|rest| !SUPPORTED_PROPERTIES.contains(&rest))
 }
 
-/// Removes the token settings from a Kafka sink's `properties`, and combines them with its `token_command` and
-/// `aws_iam`. Returns `None` if the sink does not authenticate with tokens. Errors point to `field`, the sink's section.
+/// Removes the token settings from a Kafka sink's `properties`, and combines them with its
+/// `token_command` and `aws_iam`. Returns `None` if the sink does not authenticate with tokens.
+/// Errors point to `field`, the sink's section.
 pub(super) fn extract_token_settings(
     field: &Field<'_>,
     command: Option<SecretCommand>,
@@ -76,7 +81,8 @@ pub(super) fn extract_token_settings(
             .ok_or_else(|| field.invalid(&format!("needs the property `{PREFIX}{name}`")))
     };
 
-    // `starts_with` finds both `sasl.mechanism` and its alias `sasl.mechanisms`. The value is mutable, because it is replaced for MSK.
+    // `starts_with` finds both `sasl.mechanism` and its alias `sasl.mechanisms`. The value is
+    // mutable, because it is replaced for MSK.
     let mechanism = properties.iter_mut().find(|(name, _)| name.starts_with("sasl.mechanism"));
     let mechanism = mechanism.map(|(_, mechanism)| mechanism);
     if iam.is_some() && mechanism.as_deref().map(Secret::expose) != Some("AWS_MSK_IAM") {
@@ -95,7 +101,8 @@ pub(super) fn extract_token_settings(
         }
         ("AWS_MSK_IAM", None) => {
             require_aws_feature(field)?;
-            // librdkafka does not know `AWS_MSK_IAM`. The brokers accept its token through OAUTHBEARER.
+            // librdkafka does not know `AWS_MSK_IAM`. The brokers accept its token through
+            // OAUTHBEARER.
             if let Some(mechanism) = mechanism {
                 *mechanism = Secret::new("OAUTHBEARER");
             }
@@ -137,8 +144,8 @@ pub(super) fn extract_token_settings(
     Ok(Some(KafkaTokens { source, extensions }))
 }
 
-/// Parses SASL extensions of the form `NAME=VALUE,…`. Returns `None` if they violate RFC 7628, section 3.1, because
-/// librdkafka would then reject every token.
+/// Parses SASL extensions of the form `NAME=VALUE,…`. Returns `None` if they violate RFC 7628,
+/// section 3.1, because librdkafka would then reject every token.
 fn parse_extensions(text: &str) -> Option<Vec<(String, String)>> {
     let parse_pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;

@@ -1,5 +1,6 @@
-//! Finds settings that are valid but probably not what was meant, such as `key: aggregate_id` instead of
-//! `key: ${aggregate_id}`. [`Config::warnings`] returns them for display. They never keep a configuration from loading.
+//! Finds settings that are valid but probably not what was meant, such as `key: aggregate_id`
+//! instead of `key: ${aggregate_id}`. [`Config::warnings`] returns them for display. They never
+//! keep a configuration from loading.
 
 use super::{
     AvroConfig, ColumnConfig, Config, Location, RouteConfig, TargetConfig, TemplatePart,
@@ -21,15 +22,16 @@ const DEFAULT_COLUMNS: [&str; 9] = [
 
 #[derive(Clone, Debug)]
 pub struct ConfigWarning {
-    /// The position in the file, or the default location if the warning is not about a single value.
+    /// The position in the file, or the default location if the warning is not about a single
+    /// value.
     pub location: Location,
     pub message: String,
     pub fix: String,
 }
 
 impl Config {
-    /// Returns all warnings, including those that were found during parsing. `columns` are the column names of the
-    /// outbox tables, and may be empty if they are not known.
+    /// Returns all warnings, including those that were found during parsing. `columns` are the
+    /// column names of the outbox tables, and may be empty if they are not known.
     pub fn warnings(&self, columns: &[&str]) -> Vec<ConfigWarning> {
         let mut known_columns = [&DEFAULT_COLUMNS, columns].concat();
         for table in self.source.table_configs() {
@@ -59,8 +61,9 @@ impl Config {
 
     /// Warns if a change in the schema registry can move Avro keys to other partitions.
     ///
-    /// With `avro.key.shared`, a topic without its own subject in the registry borrows the schema ID of the other topics. The ID is part
-    /// of the key's bytes, which determine the partition, and it can change once the topic gets its own subject.
+    /// With `avro.key.shared`, a topic without its own subject in the registry borrows the schema
+    /// ID of the other topics. The ID is part of the key's bytes, which determine the
+    /// partition, and it can change once the topic gets its own subject.
     fn unstable_keys_warning(&self) -> Option<ConfigWarning> {
         let mut avro_configs = self.routes.iter().flat_map(|route| &route.avro);
         if !avro_configs.any(AvroConfig::has_unstable_key) {
@@ -97,14 +100,16 @@ pub fn is_variable_name(name: &str) -> bool {
         && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
 }
 
-/// Whether `text` is one of the [`DEFAULT_COLUMNS`], or an identifier that ends in `_id`, `_key` or `_type`.
+/// Whether `text` is one of the [`DEFAULT_COLUMNS`], or an identifier that ends in `_id`, `_key` or
+/// `_type`.
 pub(super) fn looks_like_column(text: &str) -> bool {
     let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let has_usual_suffix = ["_id", "_key", "_type"].iter().any(|suffix| text.ends_with(suffix));
     DEFAULT_COLUMNS.contains(&text) || (is_name && has_usual_suffix)
 }
 
-/// Returns the templates of the route's destination, key and headers, each with the name of its setting.
+/// Returns the templates of the route's destination, key and headers, each with the name of its
+/// setting.
 fn templates_by_setting(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
@@ -123,8 +128,8 @@ fn templates_by_setting(route: &RouteConfig) -> impl Iterator<Item = (String, &T
     target.chain(route.headers.iter().map(|(name, template)| (format!("headers.{name}"), template)))
 }
 
-/// Returns a warning for the first part of `template` that looks like a mistyped placeholder. The warning quotes only
-/// column names, because other literal text may come from a secret.
+/// Returns a warning for the first part of `template` that looks like a mistyped placeholder. The
+/// warning quotes only column names, because other literal text may come from a secret.
 fn template_warning(
     setting: &str,
     template: &TemplateText,

@@ -1,5 +1,6 @@
-//! Parses `source.postgres.messages`, which selects the logical messages that are events, by their prefix. An
-//! application writes them to the WAL with `pg_logical_emit_message`, and so needs no outbox table.
+//! Parses `source.postgres.messages`, which selects the logical messages that are events, by their
+//! prefix. An application writes them to the WAL with `pg_logical_emit_message`, and so needs no
+//! outbox table.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +13,8 @@ pub const MAX_MESSAGE_PREFIX_BYTES: usize = 255;
 /// The settings for the logical messages with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogicalConfig {
-    /// The column roles and the ordering key of the messages. The relay treats the messages as the rows of a table, so `table.table`
-    /// holds the prefix, and `table.schema` is empty.
+    /// The column roles and the ordering key of the messages. The relay treats the messages as the
+    /// rows of a table, so `table.table` holds the prefix, and `table.schema` is empty.
     pub table: TableConfig,
     pub content: LogicalContent,
 }
@@ -69,8 +70,8 @@ fn parse_entry(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
     Ok(LogicalConfig { table, content })
 }
 
-/// Rejects `order_by`, and any role in `columns` that names a JSON member. With `content: payload`, the content is not
-/// split into members, so roles can only be constants.
+/// Rejects `order_by`, and any role in `columns` that names a JSON member. With `content: payload`,
+/// the content is not split into members, so roles can only be constants.
 fn reject_member_references(
     fields: &Fields<'_>,
     columns: &BTreeMap<String, ColumnConfig>,

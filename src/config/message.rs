@@ -1,5 +1,6 @@
-//! Parses the settings of a route that determine the timestamp, partition, value and encoding of its messages.
-//! `config::route` calls this module, and handles the destination, the key and the headers.
+//! Parses the settings of a route that determine the timestamp, partition, value and encoding of
+//! its messages. `config::route` calls this module, and handles the destination, the key and the
+//! headers.
 //!
 //! A setting that names a column is stored as a template that has only that column's placeholder.
 
@@ -12,14 +13,15 @@ use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 pub(super) const KEYS: [&str; 7] =
     ["timestamp", "partition", "payload", "value", "empty_payload", "cloudevents", "converters"];
 
-/// How a route builds a message from a row. By default, the value is the unchanged payload, and the timestamp is the
-/// commit time.
+/// How a route builds a message from a row. By default, the value is the unchanged payload, and the
+/// timestamp is the commit time.
 #[derive(Clone, Debug, Default)]
 pub struct MessageConfig {
     pub timestamp: TimestampConfig,
     /// The column that holds the Kafka partition number, if the application chooses the partition.
     pub partition: Option<TemplateText>,
-    /// A single placeholder, such as `${content.body}`, that supplies the payload instead of the payload column.
+    /// A single placeholder, such as `${content.body}`, that supplies the payload instead of the
+    /// payload column.
     pub payload: Option<TemplateText>,
     /// A JSON value that is built from the row and sent instead of the payload.
     pub value: Option<JsonConfig>,
@@ -38,7 +40,8 @@ pub enum TimestampConfig {
     Commit,
     /// The relay sets no timestamp, so the broker or its client library uses the current time.
     Broker,
-    /// The timestamp comes from a `timestamptz` or `timestamp` column, or from a numeric column with a `unit`.
+    /// The timestamp comes from a `timestamptz` or `timestamp` column, or from a numeric column
+    /// with a `unit`.
     Column { column: TemplateText, unit: Option<TimeUnit> },
 }
 
@@ -54,21 +57,24 @@ pub enum TimeUnit {
 /// The template of a JSON value that is built from a row.
 #[derive(Clone, Debug)]
 pub enum JsonConfig {
-    /// A template that is a single placeholder yields the column's value with its type. Any other yields a string.
+    /// A template that is a single placeholder yields the column's value with its type. Any other
+    /// yields a string.
     Value(TemplateText),
     /// An object has these members, each with its name.
     Object(Vec<(String, JsonConfig)>),
 }
 
 impl MessageConfig {
-    /// Whether the route uses the structured mode of CloudEvents, in which the message value is the whole CloudEvent.
+    /// Whether the route uses the structured mode of CloudEvents, in which the message value is the
+    /// whole CloudEvent.
     pub(super) fn is_structured_cloudevent(&self) -> bool {
         self.cloudevents
             .as_ref()
             .is_some_and(|cloudevents| cloudevents.mode == CloudEventsMode::Value)
     }
 
-    /// Returns all templates of these settings, so that their columns can be checked against the outbox table.
+    /// Returns all templates of these settings, so that their columns can be checked against the
+    /// outbox table.
     pub(super) fn templates(&self) -> Vec<&TemplateText> {
         let mut templates: Vec<&TemplateText> = self.partition.iter().collect();
         templates.extend(self.payload.iter().chain(&self.converters.schema_name));

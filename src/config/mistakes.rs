@@ -1,8 +1,9 @@
-//! Collects the configuration values that are valid as written but probably mean something else, such as `$NAME`
-//! instead of `${env:NAME}`.
+//! Collects the configuration values that are valid as written but probably mean something else,
+//! such as `$NAME` instead of `${env:NAME}`.
 //!
-//! Such a mistake is visible only before `${…}` is substituted, so it is recorded during parsing, and [`Config::warnings`] reports it
-//! later. If the same value turns out to be invalid, there is no warning, and the suggested correction is appended to the error instead.
+//! Such a mistake is visible only before `${…}` is substituted, so it is recorded during parsing,
+//! and [`Config::warnings`] reports it later. If the same value turns out to be invalid, there is
+//! no warning, and the suggested correction is appended to the error instead.
 //!
 //! [`Config::warnings`]: super::Config::warnings
 
@@ -17,12 +18,13 @@ pub(super) struct LikelyMistake {
     pub(super) message: String,
     /// The advice on how to write what was probably meant.
     pub(super) correction: String,
-    /// The advice on how to avoid the warning if the text is meant literally. It is `None` if there is no such advice.
+    /// The advice on how to avoid the warning if the text is meant literally. It is `None` if
+    /// there is no such advice.
     pub(super) advice_if_literal: Option<String>,
 }
 
-/// The likely mistakes in one file, by line and column. A value that YAML aliases reuse is parsed several times, but always has the same
-/// location, so it yields only one warning.
+/// The likely mistakes in one file, by line and column. A value that YAML aliases reuse is parsed
+/// several times, but always has the same location, so it yields only one warning.
 #[derive(Debug, Default)]
 pub(super) struct LikelyMistakes(RefCell<BTreeMap<Location, LikelyMistake>>);
 
@@ -36,7 +38,8 @@ impl LikelyMistakes {
         self.0.borrow_mut().remove(&location);
     }
 
-    /// If a mistake is recorded at the error's location, removes it and appends its correction to the error's message.
+    /// If a mistake is recorded at the error's location, removes it and appends its correction to
+    /// the error's message.
     pub(super) fn append_correction(&self, mut error: ConfigError) -> ConfigError {
         if let Some(mistake) = self.0.borrow_mut().remove(&error.location) {
             error.message = format!("{}; {}", error.message, mistake.correction);

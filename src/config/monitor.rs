@@ -1,5 +1,6 @@
-//! Parses the `monitor` section. The monitor periodically queries PostgreSQL over an SQL connection, to report the
-//! slot's lag and to forecast when the WAL will reach its limit or fill its disk.
+//! Parses the `monitor` section. The monitor periodically queries PostgreSQL over an SQL
+//! connection, to report the slot's lag and to forecast when the WAL will reach its limit or fill
+//! its disk.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use super::field::{EIB, Field, MIB};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MonitorConfig {
-    /// How often to check the slot, and whether the publication still streams the rows and columns that the relay needs.
+    /// How often to check the slot, and whether the publication still streams the rows and columns
+    /// that the relay needs.
     pub interval: Duration,
     /// Whether to monitor the server's other replication slots as well as the relay's own.
     pub all_slots: bool,
@@ -20,9 +22,11 @@ pub struct MonitorConfig {
 /// How the monitor determines the free space on the volume that holds the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalVolume {
-    /// The volume has this size in bytes. All space that the WAL does not use is assumed to be free.
+    /// The volume has this size in bytes. All space that the WAL does not use is assumed to be
+    /// free.
     Size(u64),
-    /// The operating system reports the free space at this path. The relay must run where the volume is mounted.
+    /// The operating system reports the free space at this path. The relay must run where the
+    /// volume is mounted.
     Path(PathBuf),
 }
 

@@ -1,7 +1,8 @@
-//! Parses `sinks.NAME.nats`, a sink that sends events to NATS JetStream, and the `subject` of its routes.
+//! Parses `sinks.NAME.nats`, a sink that sends events to NATS JetStream, and the `subject` of its
+//! routes.
 //!
-//! Subjects and headers can contain values from rows. The rules here keep such a value from addressing a system
-//! subject or setting a header that controls the server.
+//! Subjects and headers can contain values from rows. The rules here keep such a value from
+//! addressing a system subject or setting a header that controls the server.
 
 #![cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the sink reads the settings"))]
 
@@ -42,7 +43,8 @@ pub enum NatsLogin {
     /// A username and its password.
     User(String, PasswordSource),
     Token(PasswordSource),
-    /// The seed of an NKey, which is the private key with which the client signs the server's challenge.
+    /// The seed of an NKey, which is the private key with which the client signs the server's
+    /// challenge.
     NKey(PasswordSource),
     /// The path of a `.creds` file, which has a user JWT and an NKey seed.
     CredentialsFile(PathBuf),
@@ -76,8 +78,8 @@ pub(super) static SUBJECT_RULES: NameRules = NameRules {
 };
 
 impl NatsConfig {
-    /// Whether an event may have this header. `Nats-*` headers are reserved, because they are instructions to the
-    /// server. For example, `Nats-Rollup` purges a stream.
+    /// Whether an event may have this header. `Nats-*` headers are reserved, because they are
+    /// instructions to the server. For example, `Nats-Rollup` purges a stream.
     pub fn allows_header(name: &str) -> bool {
         let prefix = name.get(..RESERVED_HEADER_PREFIX.len());
         let is_reserved =
@@ -88,8 +90,8 @@ impl NatsConfig {
     }
 }
 
-/// Whether events may be sent to the subject `name`. That excludes wildcards, system subjects, which begin with `$`,
-/// and reply subjects such as `_INBOX`, which begin with `_`.
+/// Whether events may be sent to the subject `name`. That excludes wildcards, system subjects,
+/// which begin with `$`, and reply subjects such as `_INBOX`, which begin with `_`.
 fn is_valid_subject(name: &str) -> bool {
     name.len() <= MAX_SUBJECT_BYTES
         && !name.starts_with(['$', '_'])
@@ -143,7 +145,8 @@ fn parse_tls(field: &Field<'_>) -> Result<(TlsFiles, bool), ConfigError> {
     ))
 }
 
-/// Parses the server URLs from a list or a comma-separated string. The scheme defaults to `nats://`.
+/// Parses the server URLs from a list or a comma-separated string. The scheme defaults to
+/// `nats://`.
 fn parse_servers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     let parse_server = |text: &str| {
         if text.contains('@') {
@@ -195,7 +198,8 @@ fn parse_login(fields: &Fields<'_>) -> Result<Option<NatsLogin>, ConfigError> {
     Ok(login)
 }
 
-/// Parses the path of a credentials file, which is relative to the directory of the configuration file.
+/// Parses the path of a credentials file, which is relative to the directory of the configuration
+/// file.
 fn parse_credentials_file(field: &Field<'_>) -> Result<NatsLogin, ConfigError> {
     let path = field.valid_text("must be the file's path, not its content", |text| {
         !text.is_empty() && !text.contains('\n')

@@ -1,5 +1,6 @@
-//! Parses the settings that tell the relay what to do with an event that cannot be delivered: a route's `refused`,
-//! `dead_letter` and `unroutable`, and the limits in the top-level `parking` section.
+//! Parses the settings that tell the relay what to do with an event that cannot be delivered: a
+//! route's `refused`, `dead_letter` and `unroutable`, and the limits in the top-level `parking`
+//! section.
 
 use super::field::{Field, Fields, MIB, PIB};
 use super::target::parse_dead_letter_target;
@@ -12,21 +13,25 @@ const MAX_CASSANDRA_PARKED_EVENTS: usize = 25_000;
 /// What a route does with an event that its destination rejects. This is the setting `refused`.
 #[derive(Clone, Debug, Default)]
 pub enum RejectionPolicy {
-    /// The event and the later events of its ordering key are parked in the database until they can be delivered.
+    /// The event and the later events of its ordering key are parked in the database until they can
+    /// be delivered.
     #[default]
     Park,
-    /// The event and the later events of its key are held in memory, and the confirmed position does not pass them.
+    /// The event and the later events of its key are held in memory, and the confirmed position
+    /// does not pass them.
     Halt,
     /// A poison event is discarded and counted. Any other rejected event is parked.
     Drop,
-    /// A poison event is sent to this destination or, with `None`, kept as a dead letter in the table of parked events.
-    /// Its key continues without it. Any other rejected event is parked.
+    /// A poison event is sent to this destination or, with `None`, kept as a dead letter in the
+    /// table of parked events. Its key continues without it. Any other rejected event is
+    /// parked.
     DeadLetter(Option<TargetConfig>),
 }
 
 impl RejectionPolicy {
-    /// Whether an event that is rejected for `reason` is dropped or dead-lettered, so that its key continues without it.
-    /// That applies only to poison events, never to failures that the event did not cause.
+    /// Whether an event that is rejected for `reason` is dropped or dead-lettered, so that its key
+    /// continues without it. That applies only to poison events, never to failures that the
+    /// event did not cause.
     pub fn drops_or_dead_letters(&self, reason: &Failure) -> bool {
         matches!(self, Self::Drop | Self::DeadLetter(_)) && reason.class() == FailureClass::Poison
     }
@@ -37,12 +42,13 @@ impl RejectionPolicy {
 pub struct ParkingConfig {
     pub max_events: usize,
     pub max_bytes: u64,
-    /// The number of rejections after which an event becomes a dead letter. Only rejections that the event itself causes count, so an
-    /// outage does not. `None` is no limit.
+    /// The number of rejections after which an event becomes a dead letter. Only rejections that
+    /// the event itself causes count, so an outage does not. `None` is no limit.
     pub max_attempts: Option<u32>,
 }
 
-/// Parses `refused` and `dead_letter` from the `fields` of a route, whose normal destination is `target`.
+/// Parses `refused` and `dead_letter` from the `fields` of a route, whose normal destination is
+/// `target`.
 pub(super) fn parse_rejection_policy(
     fields: &Fields<'_>,
     sink_name: &str,
@@ -71,8 +77,8 @@ pub(super) fn parse_rejection_policy(
     }
 }
 
-/// Parses a route's `unroutable`, and returns whether to drop the events that no RabbitMQ queue is bound to receive.
-/// The result is `false` for other sinks.
+/// Parses a route's `unroutable`, and returns whether to drop the events that no RabbitMQ queue is
+/// bound to receive. The result is `false` for other sinks.
 pub(super) fn parse_drops_unroutable(
     fields: &Fields<'_>,
     target: &TargetConfig,
@@ -85,9 +91,10 @@ pub(super) fn parse_drops_unroutable(
 
 /// Parses the `parking` section.
 ///
-/// The limits are lower for Cassandra, which keeps all parked events in one partition. Deleting events there leaves range tombstones,
-/// which are deletion markers that reads must scan. There can be a tombstone between any two remaining events, so limiting the events
-/// also limits the tombstones.
+/// The limits are lower for Cassandra, which keeps all parked events in one partition. Deleting
+/// events there leaves range tombstones, which are deletion markers that reads must scan. There can
+/// be a tombstone between any two remaining events, so limiting the events also limits the
+/// tombstones.
 pub(super) fn parse_parking(
     field: &Field<'_>,
     is_cassandra: bool,

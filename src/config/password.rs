@@ -1,5 +1,5 @@
-//! Parses `password`, `password_command` and `aws_iam`, the mutually exclusive ways to supply a password. The parsers of
-//! the databases and the brokers share this module.
+//! Parses `password`, `password_command` and `aws_iam`, the mutually exclusive ways to supply a
+//! password. The parsers of the databases and the brokers share this module.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,8 @@ use super::command::parse_secret_command;
 use super::field::{Field, Fields};
 use super::{AwsIam, ConfigError, Secret, SecretCommand};
 
-/// Where a password comes from. All but a fixed one are looked up for each connection, so that they can be rotated.
+/// Where a password comes from. All but a fixed one are looked up for each connection, so that they
+/// can be rotated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PasswordSource {
     Fixed(Secret),
@@ -18,7 +19,8 @@ pub enum PasswordSource {
     /// The password is an IAM authentication token for Amazon RDS. This applies only to PostgreSQL.
     RdsIam {
         iam: AwsIam,
-        /// The signed token for each host and port. The map is empty after parsing, and is filled in for a connection attempt.
+        /// The signed token for each host and port. The map is empty after parsing, and is filled
+        /// in for a connection attempt.
         tokens: BTreeMap<(String, u16), Secret>,
     },
 }
@@ -58,8 +60,9 @@ pub(super) fn parse_password(fields: &Fields<'_>) -> Result<Option<PasswordSourc
 
 /// Parses a secret. If the value is exactly one `${file:PATH}`, it also returns that file's path.
 ///
-/// The caller must then read the file again whenever it needs the secret. The relay normally watches every referenced file, and
-/// reloads when one changes. This file is removed from the watched files, because rotating its secret needs no reload.
+/// The caller must then read the file again whenever it needs the secret. The relay normally
+/// watches every referenced file, and reloads when one changes. This file is removed from the
+/// watched files, because rotating its secret needs no reload.
 pub(super) fn parse_secret_and_path(
     field: &Field<'_>,
 ) -> Result<(Secret, Option<PathBuf>), ConfigError> {

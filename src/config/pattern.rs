@@ -1,7 +1,9 @@
-//! Compiles the regular expressions of routes, and implements [`Rename`], which rewrites a destination name with one.
+//! Compiles the regular expressions of routes, and implements [`Rename`], which rewrites a
+//! destination name with one.
 //!
-//! Each expression is compiled in two forms, which are returned as `[whole, part]`. The `whole` form is anchored and
-//! matches only an entire text. The `part` form is unanchored and finds the first match within a text.
+//! Each expression is compiled in two forms, which are returned as `[whole, part]`. The `whole`
+//! form is anchored and matches only an entire text. The `part` form is unanchored and finds the
+//! first match within a text.
 
 use std::borrow::Cow;
 
@@ -10,8 +12,9 @@ use regex::{Captures, Regex};
 use super::field::{Field, Fields};
 use super::{ConfigError, TemplatePart, did_you_mean, most_similar};
 
-/// The features of other regex engines that the `regex` crate lacks. Each entry has the substring that reveals the
-/// feature in the crate's error or in the pattern, a description for the user, and a workaround.
+/// The features of other regex engines that the `regex` crate lacks. Each entry has the substring
+/// that reveals the feature in the crate's error or in the pattern, a description for the user, and
+/// a workaround.
 const UNSUPPORTED_FEATURES: [(&str, &str, &str); 4] = [
     (
         "look-around",
@@ -23,22 +26,23 @@ const UNSUPPORTED_FEATURES: [(&str, &str, &str); 4] = [
     ("(?>", "has an atomic group", "write `(?:…)`"),
 ];
 
-/// Compiles the text of a YAML value as `[whole, part]`. Also fails if the compiled expressions of the configuration file together
-/// exceed their memory limit.
+/// Compiles the text of a YAML value as `[whole, part]`. Also fails if the compiled expressions of
+/// the configuration file together exceed their memory limit.
 pub(super) fn parse_regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
     field.context.regexes.get_or_compile(field.text()?).map_err(|reason| field.invalid(&reason))
 }
 
-/// Compiles `pattern` as `[whole, part]`, without counting it toward a configuration file's memory limit. The error is a message for
-/// the user.
+/// Compiles `pattern` as `[whole, part]`, without counting it toward a configuration file's memory
+/// limit. The error is a message for the user.
 pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
     add_anchored_form(pattern, Regex::new(pattern))
 }
 
-/// Compiles the anchored form of `pattern` and returns `[whole, part]`, or explains why the pattern is invalid.
+/// Compiles the anchored form of `pattern` and returns `[whole, part]`, or explains why the pattern
+/// is invalid.
 ///
-/// `part` is the result of compiling `pattern` alone. That must succeed first, because unbalanced parentheses, as in
-/// `a)(b`, would become valid inside the group that anchors it.
+/// `part` is the result of compiling `pattern` alone. That must succeed first, because unbalanced
+/// parentheses, as in `a)(b`, would become valid inside the group that anchors it.
 pub(super) fn add_anchored_form(
     pattern: &str,
     part: Result<Regex, regex::Error>,
@@ -61,8 +65,9 @@ pub(super) fn add_anchored_form(
     })
 }
 
-/// A rule that rewrites a name as Kafka Connect's `RegexRouter` does. If the expression matches the whole name, its first
-/// unanchored match is replaced. That is usually the whole name too, but `a|ab` replaces only the `a` of `ab`.
+/// A rule that rewrites a name as Kafka Connect's `RegexRouter` does. If the expression matches the
+/// whole name, its first unanchored match is replaced. That is usually the whole name too, but
+/// `a|ab` replaces only the `a` of `ab`.
 #[derive(Clone, Debug)]
 pub struct Rename {
     whole: Regex,
@@ -74,7 +79,8 @@ pub struct Rename {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ReplacementPiece {
     Literal(String),
-    /// The text of the capture group with this number, which is empty if the group did not participate in the match.
+    /// The text of the capture group with this number, which is empty if the group did not
+    /// participate in the match.
     Group(usize),
 }
 
@@ -137,14 +143,16 @@ impl PartialEq for Rename {
 
 impl Eq for Rename {}
 
-/// Parses a replacement in Java's syntax: `$1` and `${name}` refer to groups, and `\` escapes the next character.
+/// Parses a replacement in Java's syntax: `$1` and `${name}` refer to groups, and `\` escapes the
+/// next character.
 fn parse_replacement(
     field: &Field<'_>,
     regex: &Regex,
 ) -> Result<Vec<ReplacementPiece>, ConfigError> {
     let mut pieces = Vec::new();
     let invalid = |reason: String| field.invalid(&reason);
-    // The template parser splits the text at each `${name}`, but leaves `$1` and escapes in the literal parts.
+    // The template parser splits the text at each `${name}`, but leaves `$1` and escapes in the
+    // literal parts.
     for part in field.context.expand_replacement(field)? {
         match part {
             TemplatePart::Literal(text) => {
@@ -166,7 +174,8 @@ fn resolve_named_group(name: &str, regex: &Regex) -> Result<ReplacementPiece, St
     })
 }
 
-/// Splits `text` into literals and numbered groups such as `$1`, resolves its escapes, and appends to `pieces`.
+/// Splits `text` into literals and numbered groups such as `$1`, resolves its escapes, and appends
+/// to `pieces`.
 fn split_numbered_groups(
     text: &str,
     regex: &Regex,
@@ -190,8 +199,9 @@ fn split_numbered_groups(
     Ok(())
 }
 
-/// Parses the group number at the start of `text`, and returns it with the count of its digits. As in Java, it takes the
-/// longest number for which a group exists, so with only one group, `$10` is `$1` followed by `0`.
+/// Parses the group number at the start of `text`, and returns it with the count of its digits. As
+/// in Java, it takes the longest number for which a group exists, so with only one group, `$10` is
+/// `$1` followed by `0`.
 fn parse_group_number(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
     let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
     if digit_count == 0 {
@@ -265,7 +275,8 @@ mod tests {
 
     #[test]
     fn invalid_patterns_and_replacements_get_helpful_errors() {
-        // Each case is a `regex` and a `replace`. It yields one line of the snapshot, which begins with the error's line and column.
+        // Each case is a `regex` and a `replace`. It yields one line of the snapshot, which begins
+        // with the error's line and column.
         let cases = [
             ("(?!test).*", "x"),
             (r"(.)\1", "x"),

@@ -1,8 +1,10 @@
-//! Parses a route's `avro`, which encodes keys and values, and its `json_schema`, which validates payloads.
+//! Parses a route's `avro`, which encodes keys and values, and its `json_schema`, which validates
+//! payloads.
 //!
-//! A schema comes from a local file, which is compiled here, or from a Confluent or Apicurio registry, from which
-//! `net::registry::load` fetches it later. A *subject* is the registry's name for a series of schema versions. The
-//! *framing* is the way in which a record carries its schema's ID: in a prefix, in a header, or not at all.
+//! A schema comes from a local file, which is compiled here, or from a Confluent or Apicurio
+//! registry, from which `net::registry::load` fetches it later. A *subject* is the registry's name
+//! for a series of schema versions. The *framing* is the way in which a record carries its schema's
+//! ID: in a prefix, in a header, or not at all.
 
 use std::sync::Arc;
 
@@ -15,19 +17,22 @@ use crate::schema::{
     Subjects,
 };
 
-/// The dummy ID of a schema from a local file for which no `id` is configured. It is never written to a record.
+/// The dummy ID of a schema from a local file for which no `id` is configured. It is never written
+/// to a record.
 const UNUSED_SCHEMA_ID: u32 = 0;
 
 #[derive(Clone, Debug)]
 pub struct RegistryConfig {
     pub endpoint: EndpointConfig,
-    /// The artifact group, if the registry is used through Apicurio's own API. It is `None` for Confluent's API.
+    /// The artifact group, if the registry is used through Apicurio's own API. It is `None` for
+    /// Confluent's API.
     pub group: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct JsonSchemaConfig {
-    /// The schema's `(registry, subject, version)`, where a version of `None` is the latest. The field is `None` for a schema from a file.
+    /// The schema's `(registry, subject, version)`, where a version of `None` is the latest. The
+    /// field is `None` for a schema from a file.
     pub registered: Option<(RegistryConfig, String, Option<u32>)>,
     /// Whether the keyword `format`, such as `date-time`, is enforced.
     pub checks_formats: bool,
@@ -40,37 +45,44 @@ pub struct JsonSchemaConfig {
 pub struct AvroConfig {
     pub part: RecordPart,
     pub framing: Framing,
-    /// Which of Apicurio's IDs a record carries: the global ID of the version, or the ID of its content.
+    /// Which of Apicurio's IDs a record carries: the global ID of the version, or the ID of its
+    /// content.
     pub id_type: IdType,
     pub registry: Option<RegistryConfig>,
-    /// The subject for all topics of the route. With `None`, each topic has its own, such as `TOPIC-value`.
+    /// The subject for all topics of the route. With `None`, each topic has its own, such as
+    /// `TOPIC-value`.
     pub subject: Option<String>,
     /// The version of the subject. `None` is the latest.
     pub version: Option<u32>,
     /// The compiled schema from a local file, if one is configured.
     pub file: Option<Arc<AvroSchema>>,
-    /// Whether a topic that has no subject of its own in the registry uses the *shared schema*, which is the one that the subjects of the
-    /// route's other topics have in common.
+    /// Whether a topic that has no subject of its own in the registry uses the *shared schema*,
+    /// which is the one that the subjects of the route's other topics have in common.
     pub is_shared: bool,
-    /// Whether events are sent although their subject has an encryption rule, which the relay cannot apply.
+    /// Whether events are sent although their subject has an encryption rule, which the relay
+    /// cannot apply.
     pub ignores_encryption_rules: bool,
-    /// The compiled schemas. Without a local file, this is `None` until they are loaded from the registry.
+    /// The compiled schemas. Without a local file, this is `None` until they are loaded from the
+    /// registry.
     pub subjects: Option<Arc<Subjects>>,
 }
 
 impl AvroConfig {
-    /// Whether loading this configuration again could yield other schemas, because the registry has gained a version or a subject.
-    /// [`Self::loads_new_versions`] is narrower: it says whether a running relay adopts new versions by itself.
+    /// Whether loading this configuration again could yield other schemas, because the registry has
+    /// gained a version or a subject. [`Self::loads_new_versions`] is narrower: it says whether
+    /// a running relay adopts new versions by itself.
     pub(super) fn follows_registry(&self) -> bool {
         let has_subject_per_topic = self.subject.is_none();
         let uses_latest_version = self.version.is_none() && self.file.is_none();
         self.registry.is_some() && (has_subject_per_topic || uses_latest_version)
     }
 
-    /// Whether the bytes of a key, and thus its partition, can change when its topic moves from the shared schema to its own subject.
+    /// Whether the bytes of a key, and thus its partition, can change when its topic moves from the
+    /// shared schema to its own subject.
     ///
-    /// That happens if the key's prefix has Apicurio's global ID, which differs between subjects even if their schemas are equal.
-    /// Confluent's IDs and Apicurio's content IDs are the same for equal schemas.
+    /// That happens if the key's prefix has Apicurio's global ID, which differs between subjects
+    /// even if their schemas are equal. Confluent's IDs and Apicurio's content IDs are the same
+    /// for equal schemas.
     pub(super) fn has_unstable_key(&self) -> bool {
         let may_use_shared_schema = self.is_shared && self.subject.is_none();
         let has_id_in_prefix = matches!(self.framing, Framing::Confluent | Framing::Apicurio);
@@ -79,8 +91,9 @@ impl AvroConfig {
         self.part == RecordPart::Key && may_use_shared_schema && has_id_in_prefix && uses_global_id
     }
 
-    /// Whether the running relay loads new versions of the subject automatically. It never does for keys, which a new
-    /// version would move to other partitions, or without a framing, because consumers could not tell versions apart.
+    /// Whether the running relay loads new versions of the subject automatically. It never does for
+    /// keys, which a new version would move to other partitions, or without a framing, because
+    /// consumers could not tell versions apart.
     pub fn loads_new_versions(&self) -> bool {
         self.registry.is_some()
             && self.part == RecordPart::Value
@@ -89,15 +102,16 @@ impl AvroConfig {
             && self.file.is_none()
     }
 
-    /// Whether an encryption rule in the registry holds the events. Only Confluent's API has such rules, and consumers find them
-    /// through the record's schema ID.
+    /// Whether an encryption rule in the registry holds the events. Only Confluent's API has such
+    /// rules, and consumers find them through the record's schema ID.
     pub fn enforces_encryption_rules(&self) -> bool {
         let uses_confluent_api = self.registry.as_ref().is_some_and(|it| it.group.is_none());
         uses_confluent_api && self.framing != Framing::None && !self.ignores_encryption_rules
     }
 
-    /// Decodes Avro `data` to JSON with the topic's schema that has this `id`, or with its first loaded schema if there
-    /// is no ID. Returns `None` if the schema is not loaded or the data does not match it.
+    /// Decodes Avro `data` to JSON with the topic's schema that has this `id`, or with its first
+    /// loaded schema if there is no ID. Returns `None` if the schema is not loaded or the data
+    /// does not match it.
     pub fn decode(&self, topic: &str, id: Option<u32>, data: &[u8]) -> Option<String> {
         let versions = self.subjects.as_ref()?.of_topic(topic).versions();
         let version = versions.iter().find(|version| id.is_none_or(|id| id == version.id))?;
@@ -136,8 +150,9 @@ pub(super) fn parse_json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, C
     Ok(JsonSchemaConfig { registered, checks_formats, subjects })
 }
 
-/// Parses `avro`, and returns the encodings of the key and the value, in that order, as far as they are configured.
-/// `target` and `message` are the route's other settings, with which they must be compatible.
+/// Parses `avro`, and returns the encodings of the key and the value, in that order, as far as they
+/// are configured. `target` and `message` are the route's other settings, with which they must be
+/// compatible.
 pub(super) fn parse_avro(
     field: &Field<'_>,
     target: &TargetConfig,
@@ -156,8 +171,9 @@ pub(super) fn parse_avro(
         field.choice(&[("true", true), ("false", false)])
     })?;
     let registry = parse_registry(&fields)?;
-    // `topic` is the template of the Kafka topic, or `None` for another kind of destination. `TargetConfig::Topic` also represents HTTP
-    // paths and the like, which are told apart by having no partitions.
+    // `topic` is the template of the Kafka topic, or `None` for another kind of destination.
+    // `TargetConfig::Topic` also represents HTTP paths and the like, which are told apart by
+    // having no partitions.
     let topic = match target {
         TargetConfig::Topic { topic, rules, .. } if rules.has_partitions => Some(topic),
         _ => None,
@@ -178,8 +194,9 @@ pub(super) fn parse_avro(
         let part_fields =
             field.map_with_keys(&["subject", "version", "file", "references", "id", "shared"])?;
 
-        // Depending on the registry, the sink and the framing, one of these optional settings is required. Each arm gives the name of
-        // that setting, and the end of the error message to show if it is missing.
+        // Depending on the registry, the sink and the framing, one of these optional settings is
+        // required. Each arm gives the name of that setting, and the end of the error
+        // message to show if it is missing.
         let required_setting = match (&registry, part) {
             (Some(_), _) if topic.is_none() => {
                 Some(("subject", "because this sink has no Kafka topics"))
@@ -240,7 +257,8 @@ pub(super) fn parse_avro(
     if parts.is_empty() { Err(field.invalid("needs `key` or `value`")) } else { Ok(parts) }
 }
 
-/// Returns the reason why the route's other settings rule out Avro for this key or value, if they do.
+/// Returns the reason why the route's other settings rule out Avro for this key or value, if they
+/// do.
 fn find_avro_conflict(
     part: RecordPart,
     target: &TargetConfig,
@@ -256,7 +274,8 @@ fn find_avro_conflict(
         (_, Some(Converter::JsonWithSchema)) => {
             "cannot be combined with the converter `json_with_schema`"
         }
-        // Kafka Connect's JSON converter writes precise decimals in Base64, which the Avro encoder could mistake for decimal digits.
+        // Kafka Connect's JSON converter writes precise decimals in Base64, which the Avro encoder
+        // could mistake for decimal digits.
         (_, Some(Converter::Json)) if message.converters.types.decimals == Decimals::Precise => {
             "needs `decimals: string` in `converters`"
         }
@@ -264,7 +283,8 @@ fn find_avro_conflict(
     })
 }
 
-/// Parses `framing` and `id_type`, and rejects the combinations that would label records with the wrong kind of ID.
+/// Parses `framing` and `id_type`, and rejects the combinations that would label records with the
+/// wrong kind of ID.
 fn parse_framing(
     fields: &Fields<'_>,
     registry: Option<&RegistryConfig>,
@@ -297,7 +317,8 @@ fn parse_framing(
     Ok((framing, id_type.unwrap_or(IdType::Global)))
 }
 
-/// Parses `registry` and `group`. The URL tells whether the API is Apicurio's. Returns `None` without a registry.
+/// Parses `registry` and `group`. The URL tells whether the API is Apicurio's. Returns `None`
+/// without a registry.
 fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigError> {
     let example_url = "http://registry:8081";
     let parsed = fields.read("registry", |field| parse_endpoint(field, example_url))?;
@@ -330,7 +351,8 @@ fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigE
     Ok(Some(RegistryConfig { endpoint, group }))
 }
 
-/// Reads the schema files that the keys `file` and `references` name, and compiles them. Returns `None` without `file`.
+/// Reads the schema files that the keys `file` and `references` name, and compiles them. Returns
+/// `None` without `file`.
 fn compile_local_schema<S>(
     fields: &Fields<'_>,
     compile: impl FnOnce(&SchemaTexts) -> Result<S, String>,
@@ -353,7 +375,8 @@ fn compile_local_schema<S>(
     Ok(Some(compile(&texts).map_err(unusable)?.into()))
 }
 
-/// Wraps a schema from a file as an unnamed subject with one version, so that it is used like a registered schema.
+/// Wraps a schema from a file as an unnamed subject with one version, so that it is used like a
+/// registered schema.
 fn local_subject(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
     let version = SchemaVersion::new(schema, id, framing);
     let loads_new_versions = false;

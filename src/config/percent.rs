@@ -1,4 +1,5 @@
-//! Percent-encodes and decodes parts of URLs, such as passwords and path segments (RFC 3986, section 2.1).
+//! Percent-encodes and decodes parts of URLs, such as passwords and path segments (RFC 3986,
+//! section 2.1).
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 

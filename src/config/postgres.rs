@@ -1,5 +1,6 @@
-//! Parses `source.postgres`, the settings of the PostgreSQL backend, and rejects combinations that cannot work. It also
-//! looks up the settings that apply to an outbox table or to the prefix of a logical message.
+//! Parses `source.postgres`, the settings of the PostgreSQL backend, and rejects combinations that
+//! cannot work. It also looks up the settings that apply to an outbox table or to the prefix of a
+//! logical message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,9 @@ use super::{
     TableConfig, TablePattern, TrialSource, logical, shard, table,
 };
 
-/// The upper limit of the setting `gather`, which is how long the WAL reader pauses to let a batch of events accumulate. The pause must
-/// be short, because the reader does no other work for the slot during it.
+/// The upper limit of the setting `gather`, which is how long the WAL reader pauses to let a batch
+/// of events accumulate. The pause must be short, because the reader does no other work for the
+/// slot during it.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The WAL reader's batching delay with `gather: auto`.
 const AUTO_BATCH_DELAY: Duration = Duration::from_millis(8);
@@ -54,17 +56,20 @@ pub struct PostgresConfig {
     pub mode: SourceMode,
     /// The longest time between two polls of an idle table, in polling mode.
     pub poll_interval: Duration,
-    /// The name of the persistent slot, or `None` for a temporary slot. In polling mode, there is no slot, and the name
-    /// only identifies the relay's state in `pgoutbox.relay`.
+    /// The name of the persistent slot, or `None` for a temporary slot. In polling mode, there is
+    /// no slot, and the name only identifies the relay's state in `pgoutbox.relay`.
     pub slot: Option<String>,
     pub publication: String,
-    /// The shard that this process relays. `slot` and `publication` already have this shard's names.
+    /// The shard that this process relays. `slot` and `publication` already have this shard's
+    /// names.
     pub sharding: Sharding,
     pub origin: Origin,
-    /// Whether PostgreSQL streams large transactions while they run, instead of spilling them to disk until they commit.
+    /// Whether PostgreSQL streams large transactions while they run, instead of spilling them to
+    /// disk until they commit.
     pub streams_large_transactions: bool,
     pub wal_budget: WalBudget,
-    /// Whether the relay replaces a lost slot and backfills the gap automatically, instead of halting.
+    /// Whether the relay replaces a lost slot and backfills the gap automatically, instead of
+    /// halting.
     pub recovers_lost_slot: bool,
     /// The outbox tables that are listed by their exact names.
     pub tables: Vec<TableConfig>,
@@ -74,25 +79,30 @@ pub struct PostgresConfig {
     pub messages: Vec<LogicalConfig>,
     /// The limits on the window and on the size of an event.
     pub limits: SizeLimits,
-    /// How long the reader lets frequent events accumulate, to pass them on as one batch. This is the setting `gather`.
+    /// How long the reader lets frequent events accumulate, to pass them on as one batch. This is
+    /// the setting `gather`.
     pub batch_delay: Duration,
-    /// Whether Kafka sinks may add their own batching delay, which they do with `gather: auto` in WAL mode.
+    /// Whether Kafka sinks may add their own batching delay, which they do with `gather: auto` in
+    /// WAL mode.
     pub batches_adaptively: bool,
-    /// The `wal_sender_timeout` of the relay's replication connection. `None` keeps the server's setting.
+    /// The `wal_sender_timeout` of the relay's replication connection. `None` keeps the server's
+    /// setting.
     pub wal_sender_timeout: Option<Duration>,
     pub receipts: ReceiptMode,
     /// The minimum time for which receipts are kept.
     pub receipt_retention: Duration,
     /// The table data that the background audit may read, in bytes per hour.
     pub audit_budget: usize,
-    /// Whether the relay must also look up each column's declaration in PostgreSQL's catalog. Routes that imitate Kafka Connect's
-    /// converters need it to choose the column's encoding.
+    /// Whether the relay must also look up each column's declaration in PostgreSQL's catalog.
+    /// Routes that imitate Kafka Connect's converters need it to choose the column's encoding.
     pub needs_declarations: bool,
-    /// A copy of the routes, from which the backend learns which columns it must follow through migrations.
+    /// A copy of the routes, from which the backend learns which columns it must follow through
+    /// migrations.
     pub routes: Arc<[RouteConfig]>,
     /// How a trial or `pgoutbox tail` reads the source. It is `None` for an ordinary relay.
     pub trial: Option<TrialSource>,
-    /// The configured `slot` of a reader that does not use it, such as `pgoutbox tail`. The reader still needs that relay's column history.
+    /// The configured `slot` of a reader that does not use it, such as `pgoutbox tail`. The reader
+    /// still needs that relay's column history.
     pub observed_slot: Option<String>,
 }
 
@@ -105,7 +115,8 @@ pub enum SourceMode {
     Table,
 }
 
-/// The slot lag above which the relay parks events during an outage, so that PostgreSQL can recycle the WAL.
+/// The slot lag above which the relay parks events during an outage, so that PostgreSQL can recycle
+/// the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WalBudget {
     /// Lag never causes events to be parked.
@@ -119,8 +130,9 @@ pub enum WalBudget {
 /// Whether the relay stores a receipt for each event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptMode {
-    /// Receipts are stored if `pgoutbox init` has created their tables. It does so unless another application's publication would include
-    /// the tables, because unexpected tables could break that publication's subscribers.
+    /// Receipts are stored if `pgoutbox init` has created their tables. It does so unless another
+    /// application's publication would include the tables, because unexpected tables could
+    /// break that publication's subscribers.
     Auto,
     On,
     Off,
@@ -131,7 +143,8 @@ pub enum ReceiptMode {
 pub enum Origin {
     /// It reads all changes.
     Any,
-    /// It reads only changes that were written on this server, and not those that logical replication applied.
+    /// It reads only changes that were written on this server, and not those that logical
+    /// replication applied.
     None,
 }
 
@@ -179,7 +192,8 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         routes: Arc::default(),
         trial: None,
         observed_slot: None,
-        // The configured names are kept, because each shard's slot and publication are derived from them.
+        // The configured names are kept, because each shard's slot and publication are derived from
+        // them.
         sharding: Sharding { set_name: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
             .require("url", "postgres://unset@unset/unset", Field::non_empty_text)
@@ -205,7 +219,8 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         messages,
         limits,
         batch_delay: fixed_batch_delay.unwrap_or(AUTO_BATCH_DELAY),
-        // In polling mode, each query already yields a batch of events, so the sink need not wait to form one.
+        // In polling mode, each query already yields a batch of events, so the sink need not wait
+        // to form one.
         batches_adaptively: fixed_batch_delay.is_none() && mode == SourceMode::Wal,
         wal_sender_timeout: fields
             .read("wal_sender_timeout", |field| field.duration_at_least(min_wal_sender_timeout))?,
@@ -284,7 +299,8 @@ fn parse_batch_delay(field: &Field<'_>) -> Result<Option<Duration>, ConfigError>
 }
 
 impl PostgresConfig {
-    /// Returns a copy that reads the same tables in the way that `trial` says, without the relay's slot or stored state.
+    /// Returns a copy that reads the same tables in the way that `trial` says, without the relay's
+    /// slot or stored state.
     #[must_use]
     pub fn without_stored_state(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
@@ -304,15 +320,15 @@ impl PostgresConfig {
         matches!(self.trial, Some(TrialSource::Preview(_)))
     }
 
-    /// Returns the settings of this outbox table, with its own name even if it only matches a pattern. Returns `None`
-    /// if it is not an outbox table.
+    /// Returns the settings of this outbox table, with its own name even if it only matches a
+    /// pattern. Returns `None` if it is not an outbox table.
     pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
         let settings = self.table_config(schema, table)?.clone();
         Some(TableConfig { schema: schema.to_owned(), table: table.to_owned(), ..settings })
     }
 
-    /// Returns the configured entry that applies to this table. An exact name takes precedence over a pattern. For a
-    /// logical message, `schema` is empty and `table` is its prefix.
+    /// Returns the configured entry that applies to this table. An exact name takes precedence over
+    /// a pattern. For a logical message, `schema` is empty and `table` is its prefix.
     pub fn table_config(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         let messages = self.messages.iter().map(|messages| &messages.table);
         let mut named = self.tables.iter().chain(messages);
@@ -320,7 +336,8 @@ impl PostgresConfig {
             return Some(exact);
         }
 
-        // A pattern never applies to a schedule table, whose rows are future events that must not be sent yet.
+        // A pattern never applies to a schedule table, whose rows are future events that must not
+        // be sent yet.
         let pattern = self.patterns.iter().find(|pattern| {
             pattern.matches(schema, table) && !super::is_schedule_table(schema, table)
         })?;

@@ -1,5 +1,6 @@
-//! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL mechanism and the heartbeat
-//! can also be a part of the URLs, but the sink's own keys take precedence.
+//! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL
+//! mechanism and the heartbeat can also be a part of the URLs, but the sink's own keys take
+//! precedence.
 
 use std::time::Duration;
 
@@ -28,15 +29,18 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct RabbitMqConfig {
-    /// The servers of one cluster, which are tried in turn. There is at least one. If the sink sets `username`, each URL here has that
-    /// username. The same goes for a *fixed* `password`, which is one that does not come from a file or a command.
+    /// The servers of one cluster, which are tried in turn. There is at least one. If the sink
+    /// sets `username`, each URL here has that username. The same goes for a *fixed*
+    /// `password`, which is one that does not come from a file or a command.
     pub servers: Vec<AmqpUrl>,
-    /// The source from which each connection gets its password. With `None`, it uses the one in the server's URL.
+    /// The source from which each connection gets its password. With `None`, it uses the one in
+    /// the server's URL.
     pub password: Option<PasswordSource>,
     pub sasl: Sasl,
     /// The certificate files for `amqps`, which are read again for every connection.
     pub tls: TlsFiles,
-    /// The heartbeat timeout to request, in whole seconds and at least one. The server may negotiate a shorter one.
+    /// The heartbeat timeout to request, in whole seconds and at least one. The server may
+    /// negotiate a shorter one.
     pub heartbeat: Duration,
     /// How long the broker may take to confirm an event.
     pub confirm_timeout: Duration,
@@ -91,7 +95,8 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
     };
     let heartbeat = match servers.iter().find_map(|server| server.heartbeat) {
         Some(from_url) if fields.get("heartbeat").is_none() => from_url,
-        // RabbitMQ's default of 60 s is too long, because a lost peer is noticed only after twice that time.
+        // RabbitMQ's default of 60 s is too long, because a lost peer is noticed only after twice
+        // that time.
         _ => fields.read_or("heartbeat", "10s", parse_heartbeat)?,
     };
 
@@ -110,7 +115,8 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
 
     Ok(RabbitMqConfig {
         heartbeat,
-        // The default is longer than a quorum queue needs to elect a leader, or a busy disk to respond.
+        // The default is longer than a quorum queue needs to elect a leader, or a busy disk to
+        // respond.
         confirm_timeout: fields
             .read_or("confirm_timeout", "30s", |field| field.duration_at_least(SECOND))?,
         max_unsettled_per_key: fields.read_or(
@@ -131,13 +137,15 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
     })
 }
 
-/// Parses `url`, which is one URL or a list. The sink's `username` and a fixed `password` replace those in each URL.
+/// Parses `url`, which is one URL or a list. The sink's `username` and a fixed `password` replace
+/// those in each URL.
 fn parse_servers(
     url: &Field<'_>,
     fields: &Fields<'_>,
     password: Option<&PasswordSource>,
 ) -> Result<Vec<AmqpUrl>, ConfigError> {
-    // SASL PLAIN uses a NUL byte to separate the username from the password, so neither may contain one.
+    // SASL PLAIN uses a NUL byte to separate the username from the password, so neither may contain
+    // one.
     let parse_username = |field: &Field<'_>| {
         field.valid_text("must not contain a NUL byte", |text| !text.contains('\0'))
     };
@@ -172,8 +180,8 @@ fn parse_heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
     Ok(heartbeat)
 }
 
-/// Parses `management`. The username defaults to that of `server`. The password defaults to `sink_password`, and then
-/// to that of `server`.
+/// Parses `management`. The username defaults to that of `server`. The password defaults to
+/// `sink_password`, and then to that of `server`.
 fn parse_management(
     field: &Field<'_>,
     server: &AmqpUrl,

@@ -1,5 +1,5 @@
-//! Compiles and caches the regular expressions of one configuration file, and limits their total memory. The limit is
-//! needed because a repetition such as `\w{100}` compiles to megabytes.
+//! Compiles and caches the regular expressions of one configuration file, and limits their total
+//! memory. The limit is needed because a repetition such as `\w{100}` compiles to megabytes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -10,10 +10,12 @@ use tracing::warn;
 use super::field::{KIB, MIB};
 use super::pattern::add_anchored_form;
 
-/// An expression of up to this compiled size does not count toward the total, so a file may have thousands of them.
+/// An expression of up to this compiled size does not count toward the total, so a file may have
+/// thousands of them.
 const SMALL_REGEX_BYTES: usize = 256 * KIB;
 
-/// The largest size limit to try for one expression. It is the next power of two above the `regex` crate's default of 10 MiB.
+/// The largest size limit to try for one expression. It is the next power of two above the `regex`
+/// crate's default of 10 MiB.
 const MAX_REGEX_BYTES: usize = 16 * MIB;
 
 /// The total size of the large expressions above which a warning is logged.
@@ -30,13 +32,15 @@ const FIX: &str =
 pub(super) struct RegexCache {
     /// The two forms of each expression, by its pattern.
     compiled: RefCell<HashMap<String, [Regex; 2]>>,
-    /// The total size of the expressions above [`SMALL_REGEX_BYTES`], each rounded up to a power of two.
+    /// The total size of the expressions above [`SMALL_REGEX_BYTES`], each rounded up to a power
+    /// of two.
     total_bytes: Cell<usize>,
 }
 
 impl RegexCache {
-    /// Returns `[anchored, unanchored]` for `pattern`, of which the first matches only an entire text. Fails if the
-    /// pattern is invalid, or would take the total above [`MAX_TOTAL_BYTES`].
+    /// Returns `[anchored, unanchored]` for `pattern`, of which the first matches only an entire
+    /// text. Fails if the pattern is invalid, or would take the total above
+    /// [`MAX_TOTAL_BYTES`].
     pub(super) fn get_or_compile(&self, pattern: String) -> Result<[Regex; 2], String> {
         if let Some(known) = self.compiled.borrow().get(&pattern) {
             return Ok(known.clone());
@@ -61,8 +65,9 @@ impl RegexCache {
     }
 }
 
-/// Compiles `pattern`, and returns the result with an upper bound of its size in bytes. The `regex` crate reports only
-/// whether a size limit is exceeded, so the limit is doubled until the expression fits.
+/// Compiles `pattern`, and returns the result with an upper bound of its size in bytes. The `regex`
+/// crate reports only whether a size limit is exceeded, so the limit is doubled until the
+/// expression fits.
 fn compile_and_measure(pattern: &str) -> (Result<Regex, Error>, usize) {
     let mut size = SMALL_REGEX_BYTES;
     loop {
@@ -79,8 +84,9 @@ mod tests {
 
     #[test]
     fn only_distinct_large_expressions_count_toward_the_limit() {
-        // `\w{8}` counts as `2 * SMALL_REGEX_BYTES`, which is exactly the room that is left. Its repetition comes from the cache, and
-        // `Order\w+` is too small to count, so only a second large expression exceeds the limit.
+        // `\w{8}` counts as `2 * SMALL_REGEX_BYTES`, which is exactly the room that is left. Its
+        // repetition comes from the cache, and `Order\w+` is too small to count, so only a
+        // second large expression exceeds the limit.
         let regexes = RegexCache {
             total_bytes: Cell::new(MAX_TOTAL_BYTES - 2 * SMALL_REGEX_BYTES),
             ..RegexCache::default()

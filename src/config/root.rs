@@ -1,5 +1,5 @@
-//! Parses the top level of the configuration file into a [`Config`]. It calls the parser of each section, and then
-//! derives the settings that depend on several sections.
+//! Parses the top level of the configuration file into a [`Config`]. It calls the parser of each
+//! section, and then derives the settings that depend on several sections.
 
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use super::{
     is_plain_name, monitor, parking, route, show, sink, source,
 };
 
-/// The maximum length of the relay's name. PostgreSQL truncates the `application_name` `pgoutbox:<name>` to 63 bytes, of which the prefix
-/// takes 9.
+/// The maximum length of the relay's name. PostgreSQL truncates the `application_name`
+/// `pgoutbox:<name>` to 63 bytes, of which the prefix takes 9.
 const MAX_NAME_BYTES: usize = 54;
 
-/// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and `likely_mistakes`.
+/// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and
+/// `likely_mistakes`.
 pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let fields = root.map_with_keys(&[
         "name",

@@ -1,5 +1,5 @@
-//! Parses `routes`. A route selects events by their columns, and gives them a sink, a destination and a message format.
-//! The router uses the first route that matches an event.
+//! Parses `routes`. A route selects events by their columns, and gives them a sink, a destination
+//! and a message format. The router uses the first route that matches an event.
 //!
 //! A template that the user wrote has its line and column in the file. A built-in one has *no
 //! location*, which is `Location::default()`. For a message's headers and content, having no
@@ -52,7 +52,8 @@ pub(super) const CASSANDRA_DEFAULTS: RouteDefaults = RouteDefaults {
     headers_from: Some("headers"),
 };
 
-/// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and [`message::KEYS`].
+/// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and
+/// [`message::KEYS`].
 const KEYS: [&str; 10] = [
     "key",
     "headers",
@@ -70,11 +71,13 @@ const KEYS: [&str; 10] = [
 pub struct RouteConfig {
     /// The conditions that an event must all satisfy. An empty list matches every event.
     pub matches: Vec<Condition>,
-    /// The index into [`Config::sinks`](super::Config::sinks). It has no meaning if the route drops its events.
+    /// The index into [`Config::sinks`](super::Config::sinks). It has no meaning if the route
+    /// drops its events.
     pub sink: usize,
     /// The templates of the destination and the key, or `Nowhere` if the route drops its events.
     pub target: TargetConfig,
-    /// The name and the template of each header. The default headers come first, unless the file sets them to `null`.
+    /// The name and the template of each header. The default headers come first, unless the file
+    /// sets them to `null`.
     pub headers: Vec<(String, TemplateText)>,
     /// The column that holds a JSON object whose members become additional headers.
     pub headers_from: Option<TemplateText>,
@@ -114,7 +117,8 @@ impl RouteConfig {
         }
     }
 
-    /// Whether the route's conditions on the table name accept `table`, which is given as `schema.table`.
+    /// Whether the route's conditions on the table name accept `table`, which is given as
+    /// `schema.table`.
     pub fn matches_table(&self, table: &str) -> bool {
         let mut table_conditions =
             self.matches.iter().filter(|condition| condition.tests_table_name());
@@ -152,13 +156,15 @@ impl RouteConfig {
         json.chain(avro).chain(prefix)
     }
 
-    /// Returns the destination for dead letters, if the route sends them somewhere instead of only storing them.
+    /// Returns the destination for dead letters, if the route sends them somewhere instead of only
+    /// storing them.
     pub fn dead_letter(&self) -> Option<&TargetConfig> {
         if let RejectionPolicy::DeadLetter(target) = &self.refused { target.as_ref() } else { None }
     }
 
-    /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
-    /// setting that uses it, and whether its value decides the event's route or destination.
+    /// Returns the roles and columns that a table must have for this route. Each item has the name,
+    /// the location of the setting that uses it, and whether its value decides the event's
+    /// route or destination.
     pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
         // The dead-letter target has no influence on where an event is normally sent, so its flags
         // are cleared.
@@ -169,7 +175,8 @@ impl RouteConfig {
         let conditions = conditions
             .map(move |condition| (condition.column.as_str(), condition.location, decides_route));
 
-        // Headers and content never decide the destination. Those without a location are left out, because their columns are optional.
+        // Headers and content never decide the destination. Those without a location are left out,
+        // because their columns are optional.
         let headers = self
             .headers
             .iter()
@@ -187,7 +194,8 @@ impl RouteConfig {
 }
 
 impl RouteConfig {
-    /// Returns the roles and columns that decide whether an event matches, and its destination, key and partition.
+    /// Returns the roles and columns that decide whether an event matches, and its destination, key
+    /// and partition.
     pub fn routing_columns(&self) -> impl Iterator<Item = &str> {
         let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
         let target = self.target.templates().into_iter().map(|(template, _)| template);
@@ -213,8 +221,9 @@ impl RouteConfig {
     }
 }
 
-/// Parses `routes` from the top level of the file. With a single sink, the key is optional, and defaults to one route
-/// that has only default settings, provided that the sink has a default destination.
+/// Parses `routes` from the top level of the file. With a single sink, the key is optional, and
+/// defaults to one route that has only default settings, provided that the sink has a default
+/// destination.
 pub(super) fn parse_routes(
     root: &Fields<'_>,
     sinks: &[DeclaredSink],
@@ -244,7 +253,8 @@ pub(super) fn parse_routes(
     }
 }
 
-/// Parses the list of routes in file order. A route that follows a catch-all route is unreachable, and is rejected.
+/// Parses the list of routes in file order. A route that follows a catch-all route is unreachable,
+/// and is rejected.
 fn parse_route_list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
@@ -261,7 +271,8 @@ fn parse_route_list(
         let errors_before = item.recorded_error_count();
         let route = item.read_or_record_error(|item| parse_route(item, sinks, defaults))?;
         let matches_all = route.as_ref().is_some_and(|it| it.matches.is_empty());
-        // An invalid `match` is skipped once its error is recorded. The route then has no conditions, but was not meant as a catch-all.
+        // An invalid `match` is skipped once its error is recorded. The route then has no
+        // conditions, but was not meant as a catch-all.
         let is_valid = item.recorded_error_count() == errors_before;
         catch_all_location = (matches_all && is_valid).then_some(item.location);
         routes.extend(route);
@@ -345,8 +356,8 @@ fn parse_route(
     Ok(route)
 }
 
-/// Parses a column name or `{column: NAME, optional: true}`. For an optional column, the template's location is cleared, so that
-/// [`RouteConfig::required_columns`] leaves it out.
+/// Parses a column name or `{column: NAME, optional: true}`. For an optional column, the template's
+/// location is cleared, so that [`RouteConfig::required_columns`] leaves it out.
 fn parse_trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.column_template();
@@ -387,8 +398,8 @@ fn find_sink_index(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, C
     names().position(|known| known == name).ok_or_else(unknown)
 }
 
-/// Parses `headers` into names and templates. The default headers come first, even if the file overrides their
-/// templates. Setting one to `null` removes it.
+/// Parses `headers` into names and templates. The default headers come first, even if the file
+/// overrides their templates. Setting one to `null` removes it.
 fn parse_headers(
     field: &Field<'_>,
     sink: &SinkConfig,

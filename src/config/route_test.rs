@@ -1,5 +1,6 @@
-//! Parses the test file of `pgoutbox config test`, which `admin::route_test` runs. Each test has a sample row and
-//! expectations about the message that the routes must build from it. docs/testing.md describes the format.
+//! Parses the test file of `pgoutbox config test`, which `admin::route_test` runs. Each test has a
+//! sample row and expectations about the message that the routes must build from it.
+//! docs/testing.md describes the format.
 
 use std::path::{Path, PathBuf};
 
@@ -25,14 +26,16 @@ pub struct RouteTest {
     pub table: Option<String>,
     /// The column values of the sample row.
     pub row: Vec<SampleValue>,
-    /// The declared PostgreSQL types, each as a column name and a type name. The test's own `types` come first, followed by the top-level
-    /// `types`, which apply to all tests.
+    /// The declared PostgreSQL types, each as a column name and a type name. The test's own
+    /// `types` come first, followed by the top-level `types`, which apply to all tests.
     pub types: Vec<SampleValue>,
-    /// The expected properties of the message, such as `topic`. A header has the name `headers.NAME`.
+    /// The expected properties of the message, such as `topic`. A header has the name
+    /// `headers.NAME`.
     pub expected: Vec<SampleValue>,
 }
 
-/// One entry of a map in the test file, such as a column and its value. `${…}` is not expanded in it.
+/// One entry of a map in the test file, such as a column and its value. `${…}` is not expanded in
+/// it.
 #[derive(Clone, Debug)]
 pub struct SampleValue {
     pub name: String,
@@ -69,7 +72,8 @@ pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
     tests.list()?.iter().map(|item| parse_test(item, &file)).collect()
 }
 
-/// Parses one item of `tests`. `file` is the top level of the file, whose `types` apply to all tests.
+/// Parses one item of `tests`. `file` is the top level of the file, whose `types` apply to all
+/// tests.
 fn parse_test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigError> {
     let fields = item.map_with_keys(&["name", "table", "types", "row", "expect"])?;
     Ok(RouteTest {
@@ -121,8 +125,9 @@ fn parse_values(map: &Field<'_>) -> Result<Vec<SampleValue>, ConfigError> {
 fn infer_kind(field: &Field<'_>) -> SampleKind {
     match &field.yaml {
         Yaml::List(_) | Yaml::Map(_) => SampleKind::Json,
-        // Only an unquoted scalar can be a boolean or a number. A quoted scalar's text starts one column after the value's location,
-        // because of the opening quote, so equal locations mean that there are no quotes.
+        // Only an unquoted scalar can be a boolean or a number. A quoted scalar's text starts one
+        // column after the value's location, because of the opening quote, so equal
+        // locations mean that there are no quotes.
         Yaml::Scalar { text, text_start } if *text_start == Some(field.location) => {
             match text.as_str() {
                 "true" | "false" => SampleKind::Boolean,
@@ -139,7 +144,8 @@ fn infer_kind(field: &Field<'_>) -> SampleKind {
     }
 }
 
-/// Formats the value as PostgreSQL prints `jsonb`: with spaces after separators, and with shorter keys first.
+/// Formats the value as PostgreSQL prints `jsonb`: with spaces after separators, and with shorter
+/// keys first.
 fn format_as_jsonb(field: &Field<'_>) -> String {
     match &field.yaml {
         Yaml::Null => "null".to_owned(),

@@ -1,7 +1,8 @@
-//! Parses the YAML and JSON files of other tools, such as Kubernetes manifests and Compose files, for `admin::import`.
+//! Parses the YAML and JSON files of other tools, such as Kubernetes manifests and Compose files,
+//! for `admin::import`.
 //!
-//! A document becomes a [`Tree`], which can be searched by path or flattened into a list of scalars. References such
-//! as `${env:…}` are not expanded.
+//! A document becomes a [`Tree`], which can be searched by path or flattened into a list of
+//! scalars. References such as `${env:…}` are not expanded.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,7 +12,8 @@ use super::expand::ParseContext;
 use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location, yaml};
 
-/// YAML's merge key, which Compose files use. `<<: *defaults` copies the entries of the map `defaults` into the surrounding map.
+/// YAML's merge key, which Compose files use. `<<: *defaults` copies the entries of the map
+/// `defaults` into the surrounding map.
 const MERGE_KEY: &str = "<<";
 
 /// A scalar value of a document, with its path and location.
@@ -40,10 +42,11 @@ pub(crate) enum TreeContent {
     Map(Vec<(String, Tree)>),
 }
 
-/// Parses all documents in `text`. Unlike in a pgoutbox configuration, YAML tags and duplicate keys are allowed.
+/// Parses all documents in `text`. Unlike in a pgoutbox configuration, YAML tags and duplicate keys
+/// are allowed.
 ///
-/// `text` may be an excerpt of a larger file. `first_line` is the number of the line on which it begins there, so that locations can
-/// refer to the whole file.
+/// `text` may be an excerpt of a larger file. `first_line` is the number of the line on which it
+/// begins there, so that locations can refer to the whole file.
 pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
     let no_env = |_: &str| None;
@@ -54,8 +57,8 @@ pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, 
     Ok(fields.into_iter().map(|field| Tree::from_field(field, first_line)).collect())
 }
 
-/// Returns every scalar in `text`, for tests. Like a pgoutbox configuration, the text must be a single document
-/// without tags or duplicate keys.
+/// Returns every scalar in `text`, for tests. Like a pgoutbox configuration, the text must be a
+/// single document without tags or duplicate keys.
 #[cfg(any(test, feature = "internals"))]
 pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
@@ -67,7 +70,8 @@ pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
 }
 
 impl Tree {
-    /// Converts a parsed value, resolves its merge keys, and shifts its locations so that the text begins on `first_line`.
+    /// Converts a parsed value, resolves its merge keys, and shifts its locations so that the text
+    /// begins on `first_line`.
     fn from_field(field: Field<'_>, first_line: u32) -> Self {
         let content = match field.yaml {
             Yaml::Null => TreeContent::Null,
@@ -85,8 +89,8 @@ impl Tree {
         Self { location: field.location.shifted_to_line(first_line), content }
     }
 
-    /// Returns the value at the dotted `path`. A key may itself contain dots, so `a.b` finds both `{a: {b: 1}}` and
-    /// `{a.b: 1}`. If several entries match, the last one wins.
+    /// Returns the value at the dotted `path`. A key may itself contain dots, so `a.b` finds both
+    /// `{a: {b: 1}}` and `{a.b: 1}`. If several entries match, the last one wins.
     pub(crate) fn at(&self, path: &str) -> Option<&Self> {
         let TreeContent::Map(entries) = &self.content else { return None };
         entries.iter().rev().find_map(|(key, value)| {
@@ -131,7 +135,8 @@ impl Tree {
         }
     }
 
-    /// Returns every scalar in file order, with paths relative to this tree. `null` becomes an empty string.
+    /// Returns every scalar in file order, with paths relative to this tree. `null` becomes an
+    /// empty string.
     pub(crate) fn scalars(&self) -> Vec<Scalar> {
         let mut found = Vec::new();
         self.collect_scalars(String::new(), &mut found);
@@ -159,8 +164,9 @@ impl Tree {
     }
 }
 
-/// Replaces each `<<` among the `entries` of a map with the entries of the map, or list of maps, that it refers to.
-/// The map's own keys take precedence over merged ones, and earlier merged keys over later ones.
+/// Replaces each `<<` among the `entries` of a map with the entries of the map, or list of maps,
+/// that it refers to. The map's own keys take precedence over merged ones, and earlier merged keys
+/// over later ones.
 fn resolve_merge_keys(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
     // A `<<` whose value is a scalar has nothing to merge, and stays an ordinary entry.
     let is_merge = |(key, value): &mut (String, Tree)| key == MERGE_KEY && value.text().is_none();

@@ -1,5 +1,5 @@
-//! Parses `tables[].schedule`, which gives an outbox table a *schedule table*. The application inserts future events
-//! there, and the relay moves each to the outbox when it is due.
+//! Parses `tables[].schedule`, which gives an outbox table a *schedule table*. The application
+//! inserts future events there, and the relay moves each to the outbox when it is due.
 //!
 //! A schedule table must never be read as an outbox, because its events would be sent early.
 
@@ -13,17 +13,20 @@ const MAX_IDENTIFIER_BYTES: usize = 63;
 pub struct ScheduleConfig {
     /// The schedule table's name in the schema `pgoutbox`.
     pub table: String,
-    /// Whether `pgoutbox init` creates the table even if another application's publication, such as one `FOR ALL TABLES`, would include it.
-    /// By default it refuses, because that publication's subscribers must first be prepared for the new table.
+    /// Whether `pgoutbox init` creates the table even if another application's publication, such
+    /// as one `FOR ALL TABLES`, would include it. By default it refuses, because that
+    /// publication's subscribers must first be prepared for the new table.
     pub allows_published: bool,
 }
 
-/// Whether this is the schedule table of any relay. It has the columns of an outbox, but its rows are not events yet.
+/// Whether this is the schedule table of any relay. It has the columns of an outbox, but its rows
+/// are not events yet.
 pub fn is_schedule_table(schema: &str, table: &str) -> bool {
     schema == "pgoutbox" && table.starts_with("scheduled_")
 }
 
-/// Parses the `schedule` of the table `schema.outbox`, which is `true`, `false` or a map. Returns `None` for `false`.
+/// Parses the `schedule` of the table `schema.outbox`, which is `true`, `false` or a map. Returns
+/// `None` for `false`.
 pub(super) fn parse_schedule(
     field: &Field<'_>,
     schema: &str,
@@ -34,8 +37,8 @@ pub(super) fn parse_schedule(
     let mut allows_published = false;
     if field.is_map() {
         let fields = field.map_with_keys(&["table", "allow_published"])?;
-        // The prefix prevents a clash with the relay's other tables, and lets `pgoutbox check` and `pgoutbox drop`
-        // find every schedule table.
+        // The prefix prevents a clash with the relay's other tables, and lets `pgoutbox check` and
+        // `pgoutbox drop` find every schedule table.
         let requirement = "must start with `scheduled_`, without a schema";
         table = fields.read("table", |field| {
             field.valid_text(requirement, |name| name.starts_with("scheduled_"))
@@ -60,8 +63,8 @@ pub(super) fn parse_schedule(
     Ok(Some(ScheduleConfig { table, allows_published }))
 }
 
-/// Checks the schedules of all outbox tables and wildcard patterns together. Returns the error message for the setting
-/// `tables` if they conflict with each other or with the source.
+/// Checks the schedules of all outbox tables and wildcard patterns together. Returns the error
+/// message for the setting `tables` if they conflict with each other or with the source.
 pub(super) fn find_conflict(
     tables: &[TableConfig],
     patterns: &[TablePattern],
@@ -81,8 +84,9 @@ pub(super) fn find_conflict(
         return Some("has a `schedule`, which requires `source.postgres.slot`".to_owned());
     }
 
-    // No outbox entry or pattern may match a schedule table. This release never applies a pattern to such a table. After a downgrade,
-    // however, a release without scheduling would read the table as an outbox, and send its events early.
+    // No outbox entry or pattern may match a schedule table. This release never applies a pattern
+    // to such a table. After a downgrade, however, a release without scheduling would read the
+    // table as an outbox, and send its events early.
     let is_outbox = |name: &str| {
         patterns.iter().any(|pattern| pattern.matches("pgoutbox", name))
             || tables.iter().any(|table| table.schema == "pgoutbox" && table.table == name)

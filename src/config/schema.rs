@@ -1,5 +1,5 @@
-//! Parses `routes[].schema`, for payloads that the application has already encoded. The relay looks up the schema's ID
-//! in a registry and prepends it to each payload, in Confluent's wire format.
+//! Parses `routes[].schema`, for payloads that the application has already encoded. The relay looks
+//! up the schema's ID in a registry and prepends it to each payload, in Confluent's wire format.
 
 use std::sync::Arc;
 
@@ -17,14 +17,17 @@ pub struct SchemaConfig {
     pub subject: String,
     /// The version of the subject. `None` is the latest.
     pub version: Option<u32>,
-    /// For Protobuf, the zero-based index of the payload's message type in its `.proto` file, with one index per level
-    /// of nesting, outermost first. `None` selects the first message type.
+    /// For Protobuf, the zero-based index of the payload's message type in its `.proto` file, with
+    /// one index per level of nesting, outermost first. `None` selects the first message type.
     pub message_index: Option<Vec<u32>>,
-    /// The bytes to prepend to each payload. They are empty until [`crate::net::registry`] has looked up the ID.
+    /// The bytes to prepend to each payload. They are empty until [`crate::net::registry`] has
+    /// looked up the ID.
     pub prefix: Bytes,
-    /// Whether events are sent although their subject has an encryption rule, which the relay cannot apply.
+    /// Whether events are sent although their subject has an encryption rule, which the relay
+    /// cannot apply.
     pub ignores_encryption_rules: bool,
-    /// The subject, whose encryption rules may hold the events. It is `None` until the ID has been looked up.
+    /// The subject, whose encryption rules may hold the events. It is `None` until the ID has been
+    /// looked up.
     pub subjects: Option<Arc<Subjects>>,
 }
 

@@ -1,8 +1,9 @@
-//! Parses a source's `shard`, which selects the part of an outbox that this process relays, and derives each shard's
-//! slot, publication and HTTP port from one shared configuration.
+//! Parses a source's `shard`, which selects the part of an outbox that this process relays, and
+//! derives each shard's slot, publication and HTTP port from one shared configuration.
 //!
-//! With `slot: orders`, shard 2 of 4 has the slot and the publication `orders_2of4`, and adds 2 to the HTTP port. The
-//! module also rejects the settings with which shards would duplicate or reorder events.
+//! With `slot: orders`, shard 2 of 4 has the slot and the publication `orders_2of4`, and adds 2 to
+//! the HTTP port. The module also rejects the settings with which shards would duplicate or reorder
+//! events.
 
 use super::field::{Field, Fields};
 use super::{
@@ -12,17 +13,19 @@ use crate::primitives::failure::Failure;
 
 /// The environment variable that overrides `shard.index`, so that all shards can use one file.
 pub const INDEX_VARIABLE: &str = "PGOUTBOX_SHARD";
-/// The environment variable with the number of shards. If `shard.of` is also set, the two must agree.
+/// The environment variable with the number of shards. If `shard.of` is also set, the two must
+/// agree.
 const COUNT_VARIABLE: &str = "PGOUTBOX_SHARDS";
 
 /// The maximum number of PostgreSQL shards, each of which costs the server a walsender or a poller.
 pub const MAX_SHARDS: u32 = 64;
 
-/// The maximum length of `slot` for a set. A slot name has at most 63 bytes, including a suffix of up to `_63of64`.
+/// The maximum length of `slot` for a set. A slot name has at most 63 bytes, including a suffix of
+/// up to `_63of64`.
 const MAX_SET_NAME_BYTES: usize = 56;
 
-/// One shard of a set. It relays the keys for which `hash % count == index`. With Cassandra, the number of the outbox
-/// partition takes the place of the hash.
+/// One shard of a set. It relays the keys for which `hash % count == index`. With Cassandra, the
+/// number of the outbox partition takes the place of the hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     pub index: u32,
@@ -39,7 +42,8 @@ pub struct Sharding {
     pub has_index: bool,
     /// The column or role to hash, if the file names one.
     pub column: Option<String>,
-    /// The name of the set, which is the configured `slot` without a shard's suffix. It is `None` without a slot.
+    /// The name of the set, which is the configured `slot` without a shard's suffix. It is `None`
+    /// without a slot.
     pub set_name: Option<String>,
     /// The configured `publication`, which applies only while there is a single shard.
     pub(super) publication: String,
@@ -95,11 +99,13 @@ impl Sharding {
 }
 
 impl PostgresConfig {
-    /// Returns a copy with the slot and the publication of `shard`, which may belong to a set of another size.
+    /// Returns a copy with the slot and the publication of `shard`, which may belong to a set of
+    /// another size.
     #[must_use]
     pub fn for_shard(&self, shard: Shard) -> Self {
         let slot = self.sharding.set_name.as_deref().map(|set| shard.name_in(set));
-        // Each shard needs its own row filter, so it has its own publication, which is named like its slot.
+        // Each shard needs its own row filter, so it has its own publication, which is named like
+        // its slot.
         let publication = match &slot {
             Some(slot) if shard.count > 1 => slot.clone(),
             _ => self.sharding.publication.clone(),
@@ -134,11 +140,13 @@ impl PostgresConfig {
 }
 
 impl Sharding {
-    /// Returns the reason why the settings of `table` rule out several shards, or `None` if they do not.
+    /// Returns the reason why the settings of `table` rule out several shards, or `None` if they do
+    /// not.
     fn table_conflict(&self, table: &TableConfig) -> Option<String> {
         let name = format!("{}.{}", table.schema, table.table);
-        // To warn or halt on an update or delete, the relay needs that operation in its publication. PostgreSQL then rejects such
-        // statements if the shard's row filter uses a column outside the replica identity.
+        // To warn or halt on an update or delete, the relay needs that operation in its
+        // publication. PostgreSQL then rejects such statements if the shard's row filter
+        // uses a column outside the replica identity.
         let must_be_published =
             |operation: &Operation| table.policy_for(*operation) != OnOperation::Ignore;
         if let Some(operation) =
@@ -151,8 +159,9 @@ impl Sharding {
             ));
         }
 
-        // The hashed column must be part of the ordering key. Either may be given as a role, so roles are resolved to column names first.
-        // An unconfigured role's column has two possible names, such as `aggregate_id` and `aggregateid`. Only the database knows which
+        // The hashed column must be part of the ordering key. Either may be given as a role, so
+        // roles are resolved to column names first. An unconfigured role's column has two
+        // possible names, such as `aggregate_id` and `aggregateid`. Only the database knows which
         // of them exists, so names are compared without underscores.
         let normalized_column = |part: &str| match table.columns.get(part) {
             Some(ColumnConfig::Name(column)) => column.replace('_', ""),
@@ -187,8 +196,8 @@ impl Config {
         .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", shard.count - 1)))
     }
 
-    /// Returns the configuration of each shard that a command applies to. For Cassandra, the result has only `self`, because
-    /// each Cassandra shard is configured separately.
+    /// Returns the configuration of each shard that a command applies to. For Cassandra, the result
+    /// has only `self`, because each Cassandra shard is configured separately.
     pub fn selected_shards(&self) -> Vec<Self> {
         match self.postgres() {
             Some(config) => config.selected_shards().iter().map(Config::to_generic).collect(),
@@ -212,15 +221,16 @@ impl Config<PostgresConfig> {
         Shard::all(self.source.sharding.own_shard.count).map(|it| self.for_shard(it)).collect()
     }
 
-    /// Returns the configuration of each shard that a command applies to: all, unless `--shard` selects one.
+    /// Returns the configuration of each shard that a command applies to: all, unless `--shard`
+    /// selects one.
     pub fn selected_shards(&self) -> Vec<Self> {
         if self.shard_flag.is_some() { vec![self.clone()] } else { self.all_shards() }
     }
 }
 
 impl<S> Config<S> {
-    /// Replaces `old_offset`, which the HTTP port already includes, with `new_offset`. Port 0 is left alone, because it
-    /// asks the operating system for a free port.
+    /// Replaces `old_offset`, which the HTTP port already includes, with `new_offset`. Port 0 is
+    /// left alone, because it asks the operating system for a free port.
     pub(super) fn replace_port_offset(&mut self, old_offset: u32, new_offset: u32) {
         if let Some(listen) = &mut self.http_listen
             && listen.port() != 0
@@ -231,7 +241,8 @@ impl<S> Config<S> {
     }
 }
 
-/// Parses the `shard` of a PostgreSQL source. The caller fills in the set's name and the publication.
+/// Parses the `shard` of a PostgreSQL source. The caller fills in the set's name and the
+/// publication.
 pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, ConfigError> {
     let fields = source.read("shard", |field| field.map_with_keys(&["index", "of", "column"]))?;
     let mut sharding = parse_index_and_count(source, fields.as_ref(), MAX_SHARDS)?;
@@ -243,8 +254,9 @@ pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, Config
     Ok(sharding)
 }
 
-/// Parses the `shard` of a Cassandra source, which can have at most one shard per outbox partition. An index in the file
-/// does not change the HTTP port, because such a file belongs to one shard and can set its own port.
+/// Parses the `shard` of a Cassandra source, which can have at most one shard per outbox partition.
+/// An index in the file does not change the HTTP port, because such a file belongs to one shard and
+/// can set its own port.
 #[cfg(feature = "cassandra")]
 pub(super) fn parse_for_cassandra(
     source: &Fields<'_>,
@@ -265,8 +277,9 @@ pub(super) fn parse_for_cassandra(
     Ok(sharding)
 }
 
-/// Determines the shard's index and the number of shards from the environment and the file. `shard` is the `shard` section of `source`, if
-/// there is one. The flag `--shard` arrives here as the value of [`INDEX_VARIABLE`].
+/// Determines the shard's index and the number of shards from the environment and the file. `shard`
+/// is the `shard` section of `source`, if there is one. The flag `--shard` arrives here as the
+/// value of [`INDEX_VARIABLE`].
 ///
 /// The result's `port_offset` is the index from that variable, or 0 if the variable is unset.
 fn parse_index_and_count(
@@ -332,7 +345,8 @@ fn parse_index_and_count(
 mod tests {
     use super::*;
 
-    /// Parses a source with the slot `orders` and the YAML entries `source`, in an environment with `variables`.
+    /// Parses a source with the slot `orders` and the YAML entries `source`, in an environment with
+    /// `variables`.
     fn parse(source: &str, variables: &[(&str, &str)]) -> Result<Config<PostgresConfig>, String> {
         let text = format!("source: {{postgres: {{url: x, slot: orders, {source}}}}}");
         let env = |name: &str| {
@@ -351,8 +365,8 @@ mod tests {
 
     #[test]
     fn the_slot_publication_and_port_are_derived_from_the_shard() {
-        // The variable overrides the index in the file. Each port is the default of 7432 plus the shard's index. An unsharded relay has
-        // the default publication, `pgoutbox`.
+        // The variable overrides the index in the file. Each port is the default of 7432 plus the
+        // shard's index. An unsharded relay has the default publication, `pgoutbox`.
         let config = parse("shard: {index: 1, of: 4}", &[(INDEX_VARIABLE, "2")]).unwrap();
         assert_eq!(slot_publication_and_port(&config), ("orders_2of4", "orders_2of4", 7434));
         assert_eq!(

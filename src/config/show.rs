@@ -1,7 +1,9 @@
-//! Renders the effective configuration as YAML for `config show`, with defaults added and secrets redacted.
+//! Renders the effective configuration as YAML for `config show`, with defaults added and secrets
+//! redacted.
 //!
-//! This module has no list of settings. While the parsers read the file, they record in [`Annotations`] which keys each
-//! map allows, which defaults they used, and which values are secret.
+//! This module has no list of settings. While the parsers read the file, they record in
+//! [`Annotations`] which keys each map allows, which defaults they used, and which values are
+//! secret.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -14,7 +16,8 @@ use super::field::{Field, Yaml};
 /// The text that replaces a secret, or the password in a URL.
 const REDACTED: &str = "***";
 
-/// What the parsers have recorded about the fields. Each map is keyed by a field's path, such as `source.postgres`.
+/// What the parsers have recorded about the fields. Each map is keyed by a field's path, such as
+/// `source.postgres`.
 #[derive(Default)]
 pub(super) struct Annotations {
     /// The keys that a map may have, in the order in which they are shown.
@@ -45,7 +48,8 @@ impl Annotations {
         self.choices.borrow_mut().insert(field.path.clone(), words.map(str::to_owned).collect());
     }
 
-    /// Records that `map` omits `key`, whose default is `yaml`. If a key is read twice, the first default is kept.
+    /// Records that `map` omits `key`, whose default is `yaml`. If a key is read twice, the first
+    /// default is kept.
     pub(super) fn record_default(&self, map: &Field<'_>, key: &str, yaml: &'static str) {
         let mut defaults = self.defaults.borrow_mut();
         let map_defaults = defaults.entry(map.path.clone()).or_default();
@@ -58,16 +62,18 @@ impl Annotations {
         self.spellings.borrow_mut().insert(field.path.clone(), word.to_owned());
     }
 
-    /// Records that `field` is a secret, which is printed as `visible_prefix` followed by [`REDACTED`].
+    /// Records that `field` is a secret, which is printed as `visible_prefix` followed by
+    /// [`REDACTED`].
     pub(super) fn record_secret(&self, field: &Field<'_>, visible_prefix: &str) {
         self.secrets.borrow_mut().insert(field.path.clone(), format!("{visible_prefix}{REDACTED}"));
     }
 }
 
-/// Renders the file as YAML that parses to the same configuration, apart from the secrets. The parsers must have read
-/// `root` first.
+/// Renders the file as YAML that parses to the same configuration, apart from the secrets. The
+/// parsers must have read `root` first.
 pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
-    // Serialization cannot fail, because all map keys are strings and the output goes to a `String`.
+    // Serialization cannot fail, because all map keys are strings and the output goes to a
+    // `String`.
     serde_saphyr::to_string(&RedactedField(root)).unwrap_or_default()
 }
 
@@ -103,8 +109,9 @@ impl Serialize for RedactedField<'_> {
         match &field.yaml {
             Yaml::Scalar { text, .. } => serialize_scalar(&display_text(field, text), serializer),
             Yaml::List(items) => serializer.collect_seq(items.iter().map(RedactedField)),
-            // A key without a value is printed as `null`. The exception is an empty section, for which a parser has recorded the allowed
-            // keys. The next arm prints such a section as a map of its defaults.
+            // A key without a value is printed as `null`. The exception is an empty section, for
+            // which a parser has recorded the allowed keys. The next arm prints such a
+            // section as a map of its defaults.
             Yaml::Null if !field.context.annotations.keys.borrow().contains_key(&field.path) => {
                 serializer.serialize_unit()
             }
@@ -117,8 +124,8 @@ impl Serialize for RedactedField<'_> {
     }
 }
 
-/// Returns the entries of `map` and the defaults of its omitted keys, in the order in which the parser lists the keys.
-/// User-defined keys keep their order in the file.
+/// Returns the entries of `map` and the defaults of its omitted keys, in the order in which the
+/// parser lists the keys. User-defined keys keep their order in the file.
 fn entries_with_defaults<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
     let annotations = &map.context.annotations;
     let mut entries = if let Yaml::Map(entries) = &map.yaml { entries.clone() } else { Vec::new() };
@@ -133,7 +140,8 @@ fn entries_with_defaults<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
     entries
 }
 
-/// Serializes integers and booleans with their own types, because as strings they would be printed in quotes.
+/// Serializes integers and booleans with their own types, because as strings they would be printed
+/// in quotes.
 fn serialize_scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match (text, text.parse::<u64>()) {
         ("true" | "false", _) => serializer.serialize_bool(text == "true"),
@@ -156,16 +164,18 @@ fn display_text(field: &Field<'_>, written: &str) -> String {
     }
 }
 
-/// Whether `text` is exactly one `${env:NAME}` or `${file:PATH}`, without a `:-default`, which could be a secret.
+/// Whether `text` is exactly one `${env:NAME}` or `${file:PATH}`, without a `:-default`, which
+/// could be a secret.
 fn is_reference(text: &str) -> bool {
     let inner = text.strip_prefix("${").and_then(|text| text.strip_suffix('}'));
     inner.is_some_and(|inner| !inner.contains('}') && !inner.contains(":-"))
 }
 
-/// Redacts the password if `text` is a connection string. In a URL, the password ends at the last `@`. Among
-/// `key=value` pairs, its end is not certain, so the whole text is redacted.
+/// Redacts the password if `text` is a connection string. In a URL, the password ends at the last
+/// `@`. Among `key=value` pairs, its end is not certain, so the whole text is redacted.
 fn redact_password(text: &str) -> String {
-    // Connection strings in .NET's format, `Host=db;Password=…`, may also call the password `Pwd` or `Psw`, and have spaces in keywords.
+    // Connection strings in .NET's format, `Host=db;Password=…`, may also call the password `Pwd`
+    // or `Psw`, and have spaces in keywords.
     let normalized = text.split_whitespace().collect::<String>().to_ascii_lowercase();
     let has_password_key = normalized.contains("password") && normalized.contains('=');
     let has_abbreviated_key = |pair: &str| pair.starts_with("pwd=") || pair.starts_with("psw=");

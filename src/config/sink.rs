@@ -1,7 +1,9 @@
-//! Parses the `sinks` section, including the settings of Kafka sinks. The other kinds of sinks have their own modules.
+//! Parses the `sinks` section, including the settings of Kafka sinks. The other kinds of sinks have
+//! their own modules.
 //!
-//! The methods of [`SinkConfig`] describe how the kinds differ, so that other code need not match on them. The parser
-//! rejects the librdkafka properties that would break the relay's guarantees on delivery and order.
+//! The methods of [`SinkConfig`] describe how the kinds differ, so that other code need not match
+//! on them. The parser rejects the librdkafka properties that would break the relay's guarantees on
+//! delivery and order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -66,9 +68,11 @@ pub enum SinkConfig {
 pub struct KafkaConfig {
     /// The bootstrap servers, each as `host:port`. There is at least one.
     pub brokers: Vec<String>,
-    /// The librdkafka properties by name. None of them overrides a property that the relay's guarantees depend on.
+    /// The librdkafka properties by name. None of them overrides a property that the relay's
+    /// guarantees depend on.
     pub properties: BTreeMap<String, Secret>,
-    /// The file that `sasl.password` refers to, if any. The sink reads it again, so that the password can be rotated.
+    /// The file that `sasl.password` refers to, if any. The sink reads it again, so that the
+    /// password can be rotated.
     pub password_file: Option<PathBuf>,
     /// The source of the tokens, if the sink authenticates with SASL OAUTHBEARER.
     pub tokens: Option<KafkaTokens>,
@@ -78,10 +82,11 @@ pub struct KafkaConfig {
     pub min_producers: usize,
     /// The upper limit of the producer pool.
     pub max_producers: usize,
-    /// Whether a producer sends the batches of several partitions in one request. If not, librdkafka runs as if it were not patched.
+    /// Whether a producer sends the batches of several partitions in one request. If not,
+    /// librdkafka runs as if it were not patched.
     pub merge_requests: bool,
-    /// How long the brokers remember an idle idempotent producer (`producer.id.expiration.ms`), as the user states it. If a broker reports
-    /// a shorter time, the sink uses the broker's.
+    /// How long the brokers remember an idle idempotent producer (`producer.id.expiration.ms`), as
+    /// the user states it. If a broker reports a shorter time, the sink uses the broker's.
     pub producer_expiry: Option<Duration>,
 }
 
@@ -123,16 +128,19 @@ impl SinkConfig {
         let http = CloudEventsBinding { prefix: "ce-", is_percent_encoded: true, ..kafka };
         match self {
             Self::Kafka(_) | Self::Stdout | Self::Null => kafka,
-            // The AMQP binding prefers this prefix to `cloudEvents:`, which JMS clients cannot read.
+            // The AMQP binding prefers this prefix to `cloudEvents:`, which JMS clients cannot
+            // read.
             Self::RabbitMq(_) => CloudEventsBinding { prefix: "cloudEvents_", ..kafka },
             Self::Http(_) => http,
             Self::Nats(_) => CloudEventsBinding { content_type: "ce-datacontenttype", ..http },
-            // CloudEvents has no binding for SQS or SNS. Kafka's header names are valid attribute names.
+            // CloudEvents has no binding for SQS or SNS. Kafka's header names are valid attribute
+            // names.
             Self::Amazon(_) => kafka,
         }
     }
 
-    /// Whether a destination that the template `name` yields may keep order, but only among its own messages with the same key.
+    /// Whether a destination that the template `name` yields may keep order, but only among its own
+    /// messages with the same key.
     pub fn orders_by_message_key(&self, name: &TemplateText) -> bool {
         match self {
             Self::Kafka(_) => true,
@@ -160,8 +168,8 @@ impl SinkConfig {
         }
     }
 
-    /// The addresses of the servers that the sink connects to, without credentials. Their hashes are stored, so their format
-    /// must never change.
+    /// The addresses of the servers that the sink connects to, without credentials. Their hashes
+    /// are stored, so their format must never change.
     pub fn server_addresses(&self) -> BTreeSet<String> {
         match self {
             Self::Kafka(kafka) => kafka.brokers.iter().cloned().collect(),
@@ -176,10 +184,12 @@ impl SinkConfig {
         }
     }
 
-    /// Whether both sinks connect to the same servers. The caller uses this to decide whether two sinks have failed for the same reason.
+    /// Whether both sinks connect to the same servers. The caller uses this to decide whether two
+    /// sinks have failed for the same reason.
     ///
-    /// With `with_client_settings`, Kafka sinks must also have the same librdkafka properties. That is for a failure that comes from the
-    /// client library instead of a broker, and so may be caused by those properties.
+    /// With `with_client_settings`, Kafka sinks must also have the same librdkafka properties. That
+    /// is for a failure that comes from the client library instead of a broker, and so may be
+    /// caused by those properties.
     pub fn has_same_servers(&self, other: &Self, with_client_settings: bool) -> bool {
         match self {
             Self::Kafka(a) => {
@@ -204,21 +214,22 @@ impl SinkConfig {
         }
     }
 
-    /// Whether the relay may delay this sink's events to form larger batches. That helps only Kafka, whose cost depends
-    /// on the number of requests. An explicit `linger.ms`, or its alias, turns it off.
+    /// Whether the relay may delay this sink's events to form larger batches. That helps only
+    /// Kafka, whose cost depends on the number of requests. An explicit `linger.ms`, or its
+    /// alias, turns it off.
     pub fn batches_adaptively(&self) -> bool {
         let Self::Kafka(KafkaConfig { properties, .. }) = self else { return false };
         ["linger.ms", "queue.buffering.max.ms"].iter().all(|name| !properties.contains_key(*name))
     }
 
-    /// Whether the sink requires a persistent slot. With a temporary one, the events that are written while the relay
-    /// is down would never be delivered.
+    /// Whether the sink requires a persistent slot. With a temporary one, the events that are
+    /// written while the relay is down would never be delivered.
     fn needs_slot(&self) -> bool {
         !matches!(self, Self::Stdout | Self::Null)
     }
 
-    /// Returns the certificate and key files that the sink's client reads only once, so that a change needs a reload.
-    /// RabbitMQ and NATS read theirs again for each connection.
+    /// Returns the certificate and key files that the sink's client reads only once, so that a
+    /// change needs a reload. RabbitMQ and NATS read theirs again for each connection.
     pub(super) fn files_to_watch(&self) -> Vec<PathBuf> {
         match self {
             // librdkafka's file properties are named like `ssl.ca.location` and `ssl.key.location`.
@@ -246,7 +257,8 @@ impl SinkConfig {
 /// continued.
 pub(super) type DeclaredSink = (String, Option<SinkConfig>);
 
-/// Parses all sinks in file order. `has_durable_position` is false for a PostgreSQL source without `slot`.
+/// Parses all sinks in file order. `has_durable_position` is false for a PostgreSQL source without
+/// `slot`.
 pub(super) fn parse_sinks(
     field: &Field<'_>,
     has_durable_position: bool,
@@ -310,7 +322,8 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         fields.read("properties", parse_properties)?.unwrap_or_default();
     let command = fields.read("token_command", parse_secret_command)?;
     let iam = fields.read("aws_iam", super::aws::parse_aws_iam)?;
-    // This also removes the OAuth settings from `properties`, because the relay obtains the tokens instead of librdkafka.
+    // This also removes the OAuth settings from `properties`, because the relay obtains the tokens
+    // instead of librdkafka.
     let tokens = kafka_token::extract_token_settings(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", parse_create_topics)?;
 
@@ -345,7 +358,8 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     })
 }
 
-/// Parses the brokers from a list or from a comma-separated string, which suits an environment variable.
+/// Parses the brokers from a list or from a comma-separated string, which suits an environment
+/// variable.
 fn parse_brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     let has_port = |broker: &str| match broker.rsplit_once(':') {
         Some((host, port)) => !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
@@ -369,7 +383,8 @@ fn parse_brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(brokers)
 }
 
-/// Parses the librdkafka properties. Returns them by name, with the file that `sasl.password` refers to, if any.
+/// Parses the librdkafka properties. Returns them by name, with the file that `sasl.password`
+/// refers to, if any.
 fn parse_properties(
     field: &Field<'_>,
 ) -> Result<(BTreeMap<String, Secret>, Option<PathBuf>), ConfigError> {
@@ -381,8 +396,9 @@ fn parse_properties(
             field.fail_or_record(ConfigError::invalid(property.key_location, message))?;
             continue;
         }
-        // librdkafka strips `topic.` from a name that it does not know, which would bypass the check above. Releases
-        // before 0.3.0 accepted such names, so they are ignored with a warning instead of being rejected.
+        // librdkafka strips `topic.` from a name that it does not know, which would bypass the
+        // check above. Releases before 0.3.0 accepted such names, so they are ignored with
+        // a warning instead of being rejected.
         if let Some(reason) = name.strip_prefix("topic.").and_then(forbidden_reason) {
             warn!(fix = "remove the property", "ignoring the Kafka property `{name}`: {reason}");
             continue;
@@ -419,7 +435,8 @@ fn is_secret(name: &str) -> bool {
     ["password", "secret", ".pem"].iter().any(|part| name.contains(part))
 }
 
-/// Returns the reason why the user may not set the librdkafka property `name`, or `None` if it is allowed.
+/// Returns the reason why the user may not set the librdkafka property `name`, or `None` if it is
+/// allowed.
 ///
 /// Names are those of librdkafka's CONFIGURATION.md, with their aliases.
 fn forbidden_reason(name: &str) -> Option<&'static str> {

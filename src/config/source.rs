@@ -1,6 +1,7 @@
 //! Parses the `source` section of the configuration, which selects the backend.
 //!
-//! [`SourceConfig`] also exposes the settings that all backends have, for code that works with any of them.
+//! [`SourceConfig`] also exposes the settings that all backends have, for code that works with any
+//! of them.
 
 #[cfg(feature = "cassandra")]
 use super::CassandraConfig;
@@ -69,7 +70,8 @@ impl SourceConfig {
         }
     }
 
-    /// Returns the consumer group under which a Cassandra relay stores its position. PostgreSQL has none.
+    /// Returns the consumer group under which a Cassandra relay stores its position. PostgreSQL has
+    /// none.
     pub fn group(&self) -> Option<&str> {
         match self {
             Self::Postgres(_) => None,
@@ -80,8 +82,8 @@ impl SourceConfig {
 
     /// Returns the column roles and ordering of a table, or `None` if the table is not configured.
     ///
-    /// For logical messages, `schema` is empty and `table` is the message prefix. Cassandra has one set of settings
-    /// for all events, so it ignores both arguments.
+    /// For logical messages, `schema` is empty and `table` is the message prefix. Cassandra has one
+    /// set of settings for all events, so it ignores both arguments.
     pub fn table_config(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         match self {
             Self::Postgres(it) => it.table_config(schema, table),

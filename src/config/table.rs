@@ -1,7 +1,7 @@
 //! Parses `source.postgres.tables`, which lists the outbox tables and their settings.
 //!
-//! Names are written as in SQL. A `*` outside of double quotes is a wildcard, which turns the entry into a
-//! [`TablePattern`].
+//! Names are written as in SQL. A `*` outside of double quotes is a wildcard, which turns the entry
+//! into a [`TablePattern`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use super::schedule::parse_schedule;
 use super::{ConfigError, ScheduleConfig, TablePattern};
 use crate::primitives::unit::parse_duration;
 
-/// The names of the roles, which are the keys that `columns` may have. They must match `outbox::Role::name`.
+/// The names of the roles, which are the keys that `columns` may have. They must match
+/// `outbox::Role::name`.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
 /// The keys that one entry of `tables` may have.
@@ -31,17 +32,21 @@ const KEYS: [&str; 10] = [
 /// The lower limit of `retention.keep`, which is how long processed rows stay in the table.
 const MIN_RETENTION: Duration = Duration::from_secs(60);
 
-/// The settings of one outbox table. Names are unquoted and case-sensitive, as in PostgreSQL's catalog.
+/// The settings of one outbox table. Names are unquoted and case-sensitive, as in PostgreSQL's
+/// catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableConfig {
     pub schema: String,
     pub table: String,
-    /// The pattern that these settings were written for, as `schema.table`. It is `None` if the table is listed by name.
+    /// The pattern that these settings were written for, as `schema.table`. It is `None` if the
+    /// table is listed by name.
     pub pattern: Option<String>,
-    /// The column or constant for each role that the configuration assigns explicitly, keyed by a name in [`ROLES`].
+    /// The column or constant for each role that the configuration assigns explicitly, keyed by a
+    /// name in [`ROLES`].
     pub columns: BTreeMap<String, ColumnConfig>,
     pub former_columns: FormerColumns,
-    /// The columns of the ordering key. If this is empty, the key is the aggregate type and the aggregate ID.
+    /// The columns of the ordering key. If this is empty, the key is the aggregate type and the
+    /// aggregate ID.
     pub order_by: Vec<String>,
     /// The status column, if one is configured.
     pub mark: Option<MarkConfig>,
@@ -53,14 +58,16 @@ pub struct TableConfig {
     pub on: [OnOperation; 3],
 }
 
-/// Maps a column's name to the column that supplies its value in the rows that lack it, or to `None` if it is NULL there.
+/// Maps a column's name to the column that supplies its value in the rows that lack it, or to
+/// `None` if it is NULL there.
 pub type FormerColumns = BTreeMap<String, Option<String>>;
 
 /// The status column, which the relay sets once a row's event is delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarkConfig {
     pub column: String,
-    /// The column's values before and after marking. With `None`, it changes from NULL to the current time.
+    /// The column's values before and after marking. With `None`, it changes from NULL to the
+    /// current time.
     pub values: Option<[String; 2]>,
 }
 
@@ -81,7 +88,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// All operations, in the order of their declaration, so `operation as usize` is an index into this array.
+    /// All operations, in the order of their declaration, so `operation as usize` is an index into
+    /// this array.
     pub const ALL: [Self; 3] = [Self::Update, Self::Delete, Self::Truncate];
 
     /// Returns the operation's name in publications and metrics.
@@ -154,7 +162,8 @@ impl Default for TableConfig {
 
 /// Parses the list into the tables with exact names and the patterns. No table may be listed twice.
 ///
-/// The list may be empty only if `has_messages` is set, which means that the relay reads logical messages.
+/// The list may be empty only if `has_messages` is set, which means that the relay reads logical
+/// messages.
 pub(super) fn parse_tables(
     field: &Field<'_>,
     has_messages: bool,
@@ -184,8 +193,8 @@ pub(super) fn parse_tables(
     Ok((tables, patterns))
 }
 
-/// Parses one entry, which is a table name or a map of settings. The two flags tell whether the schema name and
-/// the table name contain a wildcard.
+/// Parses one entry, which is a table name or a map of settings. The two flags tell whether the
+/// schema name and the table name contain a wildcard.
 fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
     if !item.is_map() {
         let ([schema, table], has_wildcards) = parse_qualified_name(item)?;
@@ -242,14 +251,16 @@ fn parse_retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
     })
 }
 
-/// Checks that `retention` is a map with only `allowed_keys` and a valid `keep`, and returns its entries.
+/// Checks that `retention` is a map with only `allowed_keys` and a valid `keep`, and returns its
+/// entries.
 ///
 /// The errors for a bare duration, and for weeks or months, show what to write instead.
 pub(super) fn retention_fields<'a>(
     field: &'a Field<'a>,
     allowed_keys: &[&str],
 ) -> Result<Fields<'a>, ConfigError> {
-    // `unexpanded_text` succeeds only for a scalar, as in `retention: 3d`. The error's example reuses that value if it is a duration.
+    // `unexpanded_text` succeeds only for a scalar, as in `retention: 3d`. The error's example
+    // reuses that value if it is a duration.
     if let Ok(written) = field.unexpanded_text() {
         let keep = if parse_duration(written).is_some() { written } else { "7d" };
         return Err(field.invalid(&format!("must be a map, as in `{{keep: {keep}}}`")));
@@ -260,7 +271,8 @@ pub(super) fn retention_fields<'a>(
     Ok(fields)
 }
 
-/// Parses `mark`, which is a column name, or a map of the column and its values before and after marking.
+/// Parses `mark`, which is a column name, or a map of the column and its values before and after
+/// marking.
 fn parse_status_column(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
     if !field.is_map() {
         return Ok(MarkConfig { column: field.non_empty_text()?, values: None });
@@ -314,7 +326,8 @@ fn parse_former_columns(field: &Field<'_>) -> Result<FormerColumns, ConfigError>
     Ok(former_columns)
 }
 
-/// Parses `schema.table`. Returns the two names, and for each of them whether it contains a wildcard.
+/// Parses `schema.table`. Returns the two names, and for each of them whether it contains a
+/// wildcard.
 fn parse_qualified_name(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError> {
     let text = field.text()?;
     let names = parse_names(&text).map_err(|requirement| field.invalid(&requirement))?;
@@ -329,7 +342,8 @@ fn parse_qualified_name(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), C
     }
 }
 
-/// Splits `text` at the dots outside of double quotes. Returns each name, and whether it contains a wildcard.
+/// Splits `text` at the dots outside of double quotes. Returns each name, and whether it contains a
+/// wildcard.
 fn parse_names(text: &str) -> Result<Vec<(String, bool)>, String> {
     let mut is_quoted = false;
     let names = text.split(|c| {
@@ -343,8 +357,9 @@ fn parse_names(text: &str) -> Result<Vec<(String, bool)>, String> {
 
 /// Parses one SQL identifier. Returns it without quotes, and whether it contains a wildcard.
 ///
-/// SQL folds an unquoted name to lower case. Upper case therefore needs quotes here, so that nobody has to guess whether `Outbox` means
-/// `outbox`. Between double quotes, `""` stands for one quote, and `*` is an ordinary character.
+/// SQL folds an unquoted name to lower case. Upper case therefore needs quotes here, so that nobody
+/// has to guess whether `Outbox` means `outbox`. Between double quotes, `""` stands for one quote,
+/// and `*` is an ordinary character.
 fn parse_name(text: &str) -> Result<(String, bool), String> {
     let name = match text.strip_prefix('"') {
         Some(rest) => {

@@ -1,7 +1,7 @@
 //! Matches tables against a configured name with `*` wildcards, such as `tenant_*.outbox`.
 //!
-//! A pattern lets one entry of `source.postgres.tables` cover tables that are created and dropped while the relay
-//! runs, such as one outbox per tenant.
+//! A pattern lets one entry of `source.postgres.tables` cover tables that are created and dropped
+//! while the relay runs, such as one outbox per tenant.
 
 use regex::Regex;
 
@@ -19,8 +19,9 @@ pub struct TablePattern {
 impl TablePattern {
     /// Compiles the schema name and the table name in `settings`.
     ///
-    /// `has_wildcards` tells for each of the two whether its `*` is a wildcard, which it is unless the name was
-    /// quoted. `make_error` turns a message into an error at the pattern's location in the file.
+    /// `has_wildcards` tells for each of the two whether its `*` is a wildcard, which it is unless
+    /// the name was quoted. `make_error` turns a message into an error at the pattern's
+    /// location in the file.
     pub(super) fn new(
         settings: TableConfig,
         has_wildcards: [bool; 2],
@@ -41,7 +42,8 @@ impl TablePattern {
         self.schema.is_match(schema) && self.table.is_match(table)
     }
 
-    /// Returns the regular expressions for the schema name and the table name. PostgreSQL can evaluate them too.
+    /// Returns the regular expressions for the schema name and the table name. PostgreSQL can
+    /// evaluate them too.
     pub fn expressions(&self) -> (&str, &str) {
         (self.schema.as_str(), self.table.as_str())
     }
@@ -52,10 +54,11 @@ impl TablePattern {
     }
 }
 
-/// Builds a regular expression that matches the whole of `name`, with `*` as a wildcard if `has_wildcard` is set.
+/// Builds a regular expression that matches the whole of `name`, with `*` as a wildcard if
+/// `has_wildcard` is set.
 ///
-/// It uses only syntax that the `regex` crate and PostgreSQL interpret alike: a backslash escapes punctuation,
-/// and `(?s)` lets `.` match a newline.
+/// It uses only syntax that the `regex` crate and PostgreSQL interpret alike: a backslash escapes
+/// punctuation, and `(?s)` lets `.` match a newline.
 fn name_regex(name: &str, has_wildcard: bool) -> Result<Regex, regex::Error> {
     let mut expression = regex::escape(name);
     if has_wildcard {
@@ -88,7 +91,8 @@ mod tests {
             assert_eq!(table.is_some(), should_match, "{schema:?}");
             assert!(table.is_none_or(|table| table.schema == schema));
         }
-        // `public.outbox` is not a pattern, so the second pattern is `"a*".b$*`. Its quoted `*` is literal.
+        // `public.outbox` is not a pattern, so the second pattern is `"a*".b$*`. Its quoted `*` is
+        // literal.
         assert_eq!(source.patterns[1].expressions(), (r"(?s)^a\*$", r"(?s)^b\$.*$"));
     }
 }

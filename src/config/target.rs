@@ -13,8 +13,9 @@ use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
 /// Where a route sends events within its sink.
 #[derive(Clone, Debug)]
 pub enum TargetConfig {
-    /// A destination with one name, such as a Kafka topic, an SQS queue or an HTTP path. `key` is the template of the
-    /// message key, if messages have one, and `rules` says which destination names the sink accepts.
+    /// A destination with one name, such as a Kafka topic, an SQS queue or an HTTP path. `key` is
+    /// the template of the message key, if messages have one, and `rules` says which
+    /// destination names the sink accepts.
     Topic { topic: TemplateText, key: Option<TemplateText>, rules: &'static NameRules },
     /// A RabbitMQ exchange and routing key. The empty exchange name selects the default exchange.
     Exchange { exchange: TemplateText, routing_key: TemplateText },
@@ -34,11 +35,13 @@ impl TargetConfig {
         }
     }
 
-    /// Returns the text of the destination's template if one of its placeholders looks like a key or an ID, as in `/orders/${order_id}`.
-    /// The query string of an HTTP path is ignored and left out.
+    /// Returns the text of the destination's template if one of its placeholders looks like a key
+    /// or an ID, as in `/orders/${order_id}`. The query string of an HTTP path is ignored and
+    /// left out.
     ///
-    /// A tracing span is normally named after its destination. With an ID in the destination, there would be no bound on the number of
-    /// span names, so such spans are named after this text instead.
+    /// A tracing span is normally named after its destination. With an ID in the destination, there
+    /// would be no bound on the number of span names, so such spans are named after this text
+    /// instead.
     pub fn template_with_id(&self) -> Option<String> {
         let (template, key) = match self {
             Self::Topic { topic, key, .. } => (topic, key.as_ref()),
@@ -48,11 +51,13 @@ impl TargetConfig {
 
         let is_id = |name: &str| {
             let last_word = name.rsplit(['_', '.']).next().unwrap_or_default().to_lowercase();
-            // `aggregateid` is Debezium's column name. `@lsn` and `@xid` are placeholders for the event's LSN and transaction ID.
+            // `aggregateid` is Debezium's column name. `@lsn` and `@xid` are placeholders for the
+            // event's LSN and transaction ID.
             let has_id_suffix = ["id", "uuid", "key", "aggregateid", "@lsn", "@xid"]
                 .contains(&&*last_word)
                 || name.ends_with("Id");
-            // If the message key is built from a single column, that column counts as an ID, whatever its name.
+            // If the message key is built from a single column, that column counts as an ID,
+            // whatever its name.
             let is_only_key_column = key.is_some_and(|key| key.column_names().eq([name]));
             has_id_suffix || is_only_key_column
         };
@@ -77,8 +82,8 @@ impl TargetConfig {
         has_id.then_some(text)
     }
 
-    /// Returns every template of the target, with `true` if it determines the destination, and `false` if it is
-    /// the message key.
+    /// Returns every template of the target, with `true` if it determines the destination, and
+    /// `false` if it is the message key.
     pub fn templates(&self) -> Vec<(&TemplateText, bool)> {
         match self {
             Self::Topic { topic, key, .. } => {
@@ -92,8 +97,9 @@ impl TargetConfig {
 
 /// Parses the target from the `fields` of a route to `sink`.
 ///
-/// `default_destination` is the template of the topic or exchange if neither the route nor the kind of sink has
-/// one. The other defaults match those of Debezium's EventRouter and of Debezium Server.
+/// `default_destination` is the template of the topic or exchange if neither the route nor the kind
+/// of sink has one. The other defaults match those of Debezium's EventRouter and of Debezium
+/// Server.
 pub(super) fn parse_target(
     fields: &Fields<'_>,
     sink_name: &str,
@@ -148,8 +154,8 @@ pub(super) fn parse_target(
     }
 }
 
-/// Parses the `dead_letter` setting of a route whose own target is `target`. Dead letters keep the route's
-/// message key, and by default its routing key.
+/// Parses the `dead_letter` setting of a route whose own target is `target`. Dead letters keep the
+/// route's message key, and by default its routing key.
 pub(super) fn parse_dead_letter_target(
     field: &Field<'_>,
     sink_name: &str,
@@ -194,13 +200,14 @@ fn exchange_target(
     Ok(TargetConfig::Exchange { exchange, routing_key })
 }
 
-/// Parses the template of the message key. Returns `None` for `null`, which sends events without a key.
+/// Parses the template of the message key. Returns `None` for `null`, which sends events without a
+/// key.
 fn parse_message_key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
     if field.is_null() { Ok(None) } else { field.template().map(Some) }
 }
 
-/// Parses a destination name. It is either a template, or a map that rewrites the result of the template `from`
-/// with `regex` and `replace`.
+/// Parses a destination name. It is either a template, or a map that rewrites the result of the
+/// template `from` with `regex` and `replace`.
 pub(super) fn parse_destination_name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.template();
@@ -211,8 +218,8 @@ pub(super) fn parse_destination_name(field: &Field<'_>) -> Result<TemplateText, 
     Ok(TemplateText { rename, location: field.location, ..from })
 }
 
-/// Fails if `fields` has a setting that belongs to another kind of sink. This sink accepts `main_keys`, which the
-/// error lists, and `optional_keys`.
+/// Fails if `fields` has a setting that belongs to another kind of sink. This sink accepts
+/// `main_keys`, which the error lists, and `optional_keys`.
 fn reject_keys_of_other_sinks(
     fields: &Fields<'_>,
     sink: &str,

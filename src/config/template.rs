@@ -15,14 +15,16 @@ const METADATA_PLACEHOLDERS: [&str; 4] = ["@lsn", "@commit_time", "@xid", "@tabl
 /// Kafka's limit on the length of a topic name.
 const MAX_TOPIC_NAME_BYTES: usize = 249;
 
-/// The maximum length of an exchange name or routing key, which AMQP 0-9-1 encodes with a one-byte length.
+/// The maximum length of an exchange name or routing key, which AMQP 0-9-1 encodes with a one-byte
+/// length.
 pub(crate) const MAX_AMQP_NAME_BYTES: usize = 255;
 
 /// A parsed template. Any `${env:…}` and `${file:…}` has already been replaced with literal text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TemplateText {
     pub parts: Vec<TemplatePart>,
-    /// A regex replacement that is applied to the rendered text. Only destination names can have one.
+    /// A regex replacement that is applied to the rendered text. Only destination names can have
+    /// one.
     pub rename: Option<Arc<Rename>>,
     /// The template's line and column in the file. Both are zero for a default template.
     pub location: Location,
@@ -31,7 +33,8 @@ pub struct TemplateText {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TemplatePart {
     Literal(String),
-    /// `${name}`, `${@name}` or `${name|filter}`: the name, and the filters to apply to its value in order.
+    /// `${name}`, `${@name}` or `${name|filter}`: the name, and the filters to apply to its value
+    /// in order.
     Placeholder(String, Vec<Filter>),
 }
 
@@ -44,11 +47,13 @@ pub enum Filter {
     EpochMs,
     /// Converts a timestamp to microseconds since 1970.
     EpochUs,
-    /// Treats the value as text, so that it becomes a string in the JSON that a route's `value` setting builds.
+    /// Treats the value as text, so that it becomes a string in the JSON that a route's `value`
+    /// setting builds.
     Text,
     /// Treats the text as JSON, so that a route's `value` setting embeds it without quotes.
     Json,
-    /// Extracts a W3C `traceparent`, which the value holds either directly or as serialized Java properties.
+    /// Extracts a W3C `traceparent`, which the value holds either directly or as serialized Java
+    /// properties.
     Traceparent,
 }
 
@@ -105,8 +110,8 @@ impl TemplateText {
         }
     }
 
-    /// Describes the template as text for hashing. An unfinished resend stores hashes of the routes, to detect whether they have changed
-    /// when it resumes.
+    /// Describes the template as text for hashing. An unfinished resend stores hashes of the
+    /// routes, to detect whether they have changed when it resumes.
     ///
     /// The result must never change, or a resend would find its routes changed after an upgrade.
     /// It resembles `Debug` output, but does not depend on the names of our types and fields.
@@ -125,7 +130,8 @@ impl TemplateText {
         }
     }
 
-    /// Returns the rendered text if the template has no placeholder, and so gives the same text for every event.
+    /// Returns the rendered text if the template has no placeholder, and so gives the same text for
+    /// every event.
     pub fn literal(&self) -> Option<String> {
         let parts = self.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => Some(text.as_str()),
@@ -138,8 +144,8 @@ impl TemplateText {
         })
     }
 
-    /// Returns whether the template could render as `name` for some row. A template with both a placeholder and a
-    /// regex replacement is assumed to be able to produce any name.
+    /// Returns whether the template could render as `name` for some row. A template with both a
+    /// placeholder and a regex replacement is assumed to be able to produce any name.
     pub fn can_produce(&self, name: &str) -> bool {
         if let Some(literal) = self.literal() {
             return literal == name;
@@ -180,8 +186,9 @@ impl TemplateText {
             |text: &str| text.chars().find(|c| !is_topic_char(*c)).map(|c| format!("{c:?}"));
         let yields_number = |filter: &Filter| matches!(filter, Filter::EpochMs | Filter::EpochUs);
 
-        // A regex replacement may remove illegal characters from the rendered text. If there is one, the template's parts are therefore
-        // not checked, and the literal text of the replacement is checked instead.
+        // A regex replacement may remove illegal characters from the rendered text. If there is
+        // one, the template's parts are therefore not checked, and the literal text of the
+        // replacement is checked instead.
         let parts = if self.rename.is_some() { &[][..] } else { &*self.parts };
         let illegal = parts.iter().find_map(|part| match part {
             TemplatePart::Literal(text) => illegal_char(text),
@@ -206,7 +213,8 @@ impl TemplateText {
         Err(ConfigError::invalid(self.location, message))
     }
 
-    /// Fails if the template is a constant that is too long for AMQP. `what` is `exchange` or `routing key`.
+    /// Fails if the template is a constant that is too long for AMQP. `what` is `exchange` or
+    /// `routing key`.
     pub(super) fn check_amqp(&self, what: &str) -> Result<(), ConfigError> {
         match self.literal().map(|name| name.len()) {
             Some(length) if length > MAX_AMQP_NAME_BYTES => {
@@ -220,8 +228,8 @@ impl TemplateText {
     }
 }
 
-/// Parses the text between `${` and `}`, which is a name followed by any number of `|filter`. Column names are
-/// not checked here, because that needs the table.
+/// Parses the text between `${` and `}`, which is a name followed by any number of `|filter`.
+/// Column names are not checked here, because that needs the table.
 pub(super) fn parse_placeholder(text: &str) -> Result<TemplatePart, String> {
     let mut words = text.split('|').map(str::trim);
     let name = words.next().unwrap_or_default();
@@ -236,8 +244,8 @@ pub(super) fn parse_placeholder(text: &str) -> Result<TemplatePart, String> {
     Ok(TemplatePart::Placeholder(name.to_owned(), filters))
 }
 
-/// Checks a name against Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka does not check
-/// it, and a broker would reject an illegal name on every retry.
+/// Checks a name against Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka
+/// does not check it, and a broker would reject an illegal name on every retry.
 pub(crate) fn is_legal_topic_name(name: &[u8]) -> bool {
     let legal = name.iter().all(|byte| is_topic_char(char::from(*byte)));
     (1..=MAX_TOPIC_NAME_BYTES).contains(&name.len()) && legal && name != b"." && name != b".."

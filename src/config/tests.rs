@@ -1,7 +1,8 @@
-//! Tests the parsing of whole configuration files: the values that valid files yield, and the exact error, with
-//! its line and column, that each invalid file gets.
+//! Tests the parsing of whole configuration files: the values that valid files yield, and the exact
+//! error, with its line and column, that each invalid file gets.
 //!
-//! A parsed sink or header is a pair of its name and its definition. A placeholder has a name and a list of filters.
+//! A parsed sink or header is a pair of its name and its definition. A placeholder has a name and a
+//! list of filters.
 
 use super::field::MIB;
 use super::*;
@@ -17,8 +18,8 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
     Config::parse(text, file, &env).map_err(|error| error.to_string())
 }
 
-/// Builds a file from a minimal three-line source, followed by `postgres_lines`, which must be indented by four
-/// spaces, and by `top_level_lines`.
+/// Builds a file from a minimal three-line source, followed by `postgres_lines`, which must be
+/// indented by four spaces, and by `top_level_lines`.
 pub(super) fn config_text(postgres_lines: &str, top_level_lines: &str) -> String {
     format!(
         "source:\n  postgres:\n    url: postgres://localhost/shop\n{postgres_lines}{top_level_lines}"
@@ -48,7 +49,8 @@ fn a_file_with_only_a_url_gets_all_defaults() {
     assert_eq!(headers, ["id", "eventType"]);
     let TargetConfig::Topic { topic, key, .. } = &route.target else { panic!("a topic") };
     let key = key.as_ref().unwrap();
-    // The default topic, `outbox.event.${aggregate_type}`, has a literal and a placeholder. The key is only `${aggregate_id}`.
+    // The default topic, `outbox.event.${aggregate_type}`, has a literal and a placeholder. The key
+    // is only `${aggregate_id}`.
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
 
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
@@ -166,7 +168,8 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
     assert_eq!(topic.parts, [literal("shop."), placeholder("event_type")]);
     // This is where the topic's value begins in `FULL_CONFIG`, whose first line is empty.
     assert_eq!(topic.location, Location { line: 28, column: 12 });
-    // The configured headers follow the two default ones, `id` and `eventType`. In a template, `$$` is a literal `$`.
+    // The configured headers follow the two default ones, `id` and `eventType`. In a template, `$$`
+    // is a literal `$`.
     let (name, source) = &second.headers[2];
     assert_eq!((name.as_str(), &*source.parts), ("source", &[literal("shop$")][..]));
     assert_eq!(second.headers[3].1.parts, [placeholder("@lsn")]);
@@ -211,8 +214,9 @@ fn exponential_alias_expansion_is_stopped_by_the_value_limit() {
 
 #[test]
 fn nested_anchors_are_stopped_by_the_byte_limit() {
-    // The parser keeps a copy of each anchored value, including the path of every item in it, such as `[0][0][5]`. Here that would be
-    // 200 copies of 1,000 items, whose paths have about 600 bytes each.
+    // The parser keeps a copy of each anchored value, including the path of every item in it, such
+    // as `[0][0][5]`. Here that would be 200 copies of 1,000 items, whose paths have about 600
+    // bytes each.
     let anchors: String = (0..200).map(|depth| format!("&a{depth} [")).collect();
     let text = format!("{anchors}{}{}", "x, ".repeat(1000), "]".repeat(200));
     let error = parse(&text).unwrap_err();
@@ -285,8 +289,9 @@ fn an_invalid_file_gets_one_error_with_its_location() {
         config_text(SLOT_LINE, &format!("{sinks}        {properties}\n"))
     };
     let routes = |routes: &str| config_text(SLOT_LINE, &format!("{KAFKA_SINK}routes:\n{routes}\n"));
-    // Each case is a file and its error, which begins with `line:column`. The lines given to `config_text` start on line 4, those
-    // given to `routes` on line 8, and those given to `kafka` on line 10.
+    // Each case is a file and its error, which begins with `line:column`. The lines given to
+    // `config_text` start on line 4, those given to `routes` on line 8, and those given to
+    // `kafka` on line 10.
     let cases: Vec<(String, &str)> = vec![
         // The structure of the file.
         (String::new(), "1:1: `source` is missing"),
@@ -509,7 +514,8 @@ fn every_example_in_the_connectors_folder_parses_without_environment_variables()
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    // The folder has 18 YAML files. Checking the count keeps the test from passing without reading them.
+    // The folder has 18 YAML files. Checking the count keeps the test from passing without reading
+    // them.
     assert_eq!(yaml.map(read).count(), 18);
 }
 
@@ -579,7 +585,8 @@ fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
     let config = parse(RABBITMQ_CONFIG).unwrap();
     let literal = |text: &str| TemplatePart::Literal(text.to_owned());
     let placeholder = |text: &str| TemplatePart::Placeholder(text.to_owned(), Vec::new());
-    // Returns the template parts of the exchange and of the routing key, for the route with this index in `RABBITMQ_CONFIG`.
+    // Returns the template parts of the exchange and of the routing key, for the route with this
+    // index in `RABBITMQ_CONFIG`.
     let parts = |index: usize| match &config.routes[index].target {
         TargetConfig::Exchange { exchange, routing_key } => {
             (exchange.parts.clone(), routing_key.parts.clone())
@@ -588,7 +595,8 @@ fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
     };
     let key = vec![placeholder("event_type"), literal("."), placeholder("@xid")];
     assert_eq!(parts(0), (vec![literal("payments")], key));
-    // Route 1 sets neither, so it gets Debezium Server's defaults: an exchange that is named like the topic, and an empty routing key.
+    // Route 1 sets neither, so it gets Debezium Server's defaults: an exchange that is named like
+    // the topic, and an empty routing key.
     let default = vec![literal("outbox.event."), placeholder("aggregate_type")];
     assert_eq!(parts(1), (default, vec![]), "as Debezium Server has it");
     assert_eq!(parts(2), (vec![], vec![literal("work")]));
@@ -609,7 +617,8 @@ fn a_rabbitmq_sink_with_only_a_url_gets_all_defaults() {
 
 #[test]
 fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
-    // Each closure builds a file in which its argument is on line 7. `tls` adds settings to a sink whose URL uses TLS.
+    // Each closure builds a file in which its argument is on line 7. `tls` adds settings to a sink
+    // whose URL uses TLS.
     let sink = |keys: &str| {
         config_text(SLOT_LINE, &format!("sinks:\n  tasks:\n    rabbitmq: {{{keys}}}\n"))
     };
@@ -717,7 +726,8 @@ fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
 
 #[test]
 fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
-    // Returns whether the relay chooses the batching delay itself, given these source settings and Kafka properties.
+    // Returns whether the relay chooses the batching delay itself, given these source settings and
+    // Kafka properties.
     let adapts = |source: &str, properties: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s, {source}}}}}\n\

@@ -1,13 +1,14 @@
 //! Reads a user's file as text, in the encodings that editors and shells write.
 //!
-//! It serves configuration files, the secrets that they reference, and the input of `pgoutbox import`. Reading is
-//! bounded, and no error quotes the file's content.
+//! It serves configuration files, the secrets that they reference, and the input of `pgoutbox
+//! import`. Reading is bounded, and no error quotes the file's content.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The size limit of a stream or an imported file, in bytes. A configuration with 2,000 routes has less than 1 MiB.
+/// The size limit of a stream or an imported file, in bytes. A configuration with 2,000 routes has
+/// less than 1 MiB.
 pub(crate) const MAX_FILE_SIZE: u64 = 8 << 20;
 
 /// Why a file cannot be used as text. No variant shows its content.
@@ -36,13 +37,14 @@ pub(super) fn read_verbatim(path: &Path) -> io::Result<String> {
     text.map_err(io::Error::other)
 }
 
-/// Reads a file or stream to its end. Fails beyond [`MAX_FILE_SIZE`], so an endless stream is rejected too.
+/// Reads a file or stream to its end. Fails beyond [`MAX_FILE_SIZE`], so an endless stream is
+/// rejected too.
 pub(crate) fn read_bytes(stream: impl Read) -> Result<Vec<u8>, TextError> {
     read_up_to(stream, MAX_FILE_SIZE)
 }
 
-/// Reads a regular file of any size, or up to [`MAX_FILE_SIZE`] from a device or pipe, which reports a size of 0
-/// and may never end.
+/// Reads a regular file of any size, or up to [`MAX_FILE_SIZE`] from a device or pipe, which
+/// reports a size of 0 and may never end.
 fn read_file(file: File) -> Result<Vec<u8>, TextError> {
     let size = file.metadata()?.len();
     read_up_to(file, size.max(MAX_FILE_SIZE))
@@ -57,9 +59,11 @@ fn read_up_to(stream: impl Read, limit: u64) -> Result<Vec<u8>, TextError> {
 
 /// Decodes UTF-8 or UTF-16, and removes a byte order mark.
 ///
-/// Without the mark, UTF-16 is recognized as in YAML 1.2, section 5.2: the first character must be ASCII.
+/// Without the mark, UTF-16 is recognized as in YAML 1.2, section 5.2: the first character must be
+/// ASCII.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    // Each pattern is a byte order mark, or an ASCII character with the zero bytes that the encoding pads it with.
+    // Each pattern is a byte order mark, or an ASCII character with the zero bytes that the
+    // encoding pads it with.
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..]
         | [0, 0, 0xFE, 0xFF, ..]
@@ -72,7 +76,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
     reject_nul(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Like [`decode`], but reads a file that is not Unicode as Latin-1, the encoding of Java's properties files.
+/// Like [`decode`], but reads a file that is not Unicode as Latin-1, the encoding of Java's
+/// properties files.
 pub(crate) fn decode_or_latin1(bytes: &[u8]) -> Result<String, TextError> {
     let has_utf8_byte_order_mark = bytes.starts_with(b"\xEF\xBB\xBF");
     match decode(bytes) {
@@ -102,7 +107,8 @@ fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String
     if odd_byte.is_empty() { Ok(text) } else { Err(invalid(&text)) }
 }
 
-/// Fails if `text` contains NUL, because a parser might take it for the end of the file and ignore the rest.
+/// Fails if `text` contains NUL, because a parser might take it for the end of the file and ignore
+/// the rest.
 fn reject_nul(text: String) -> Result<String, TextError> {
     match text.split_once('\0') {
         Some((before, _)) => Err(TextError::Binary { line: last_line(before.as_bytes()) }),
@@ -148,7 +154,8 @@ mod tests {
 
     #[test]
     fn undecodable_content_is_rejected_with_its_cause() {
-        // The inputs are UTF-16 of odd length, an unpaired surrogate, UTF-32, text with a NUL, and a gzip header.
+        // The inputs are UTF-16 of odd length, an unpaired surrogate, UTF-32, text with a NUL, and
+        // a gzip header.
         assert!(error(decode(b"\xFF\xFEa\0\n\0b")).starts_with("line 2 is not valid UTF-16"));
         assert!(error(decode(b"\xFF\xFE\x00\xD8a\0")).starts_with("line 1 is not valid UTF-16"));
         assert!(error(decode(b"\xFF\xFE\0\0a\0\0\0")).contains("UTF-32"));
@@ -170,7 +177,8 @@ mod tests {
         let mut long = io::repeat(b'#').take(3 * MAX_FILE_SIZE);
         let error = read_bytes(&mut long).unwrap_err();
         assert_eq!(error.to_string(), "the file exceeds the size limit of 8 MiB");
-        // `limit` is the number of bytes left unread. Of `3 * MAX_FILE_SIZE`, only `MAX_FILE_SIZE + 1` were consumed.
+        // `limit` is the number of bytes left unread. Of `3 * MAX_FILE_SIZE`, only `MAX_FILE_SIZE +
+        // 1` were consumed.
         assert_eq!(long.limit(), 2 * MAX_FILE_SIZE - 1);
     }
 }

@@ -7,15 +7,16 @@ use std::path::PathBuf;
 use super::ConfigError;
 use super::field::{Field, Fields};
 
-/// The PEM files of a TLS client. Relative paths are resolved against the configuration file's directory.
+/// The PEM files of a TLS client. Relative paths are resolved against the configuration file's
+/// directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The only CAs to trust. With `None`, the system's CAs are trusted.
     pub ca_file: Option<PathBuf>,
     /// The file with the client's certificate and its chain, and the file with its private key.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// A server certificate that is trusted whatever its issuer and host names. Commands use this to reach the
-    /// relay's own HTTP endpoint.
+    /// A server certificate that is trusted whatever its issuer and host names. Commands use this
+    /// to reach the relay's own HTTP endpoint.
     pub pinned: Option<PathBuf>,
 }
 

@@ -1,9 +1,11 @@
-//! Describes how `run --url` and `tail` read the database. A configuration file cannot set these values.
+//! Describes how `run --url` and `tail` read the database. A configuration file cannot set these
+//! values.
 
 /// How a trial or `tail` reads its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialSource {
-    /// The trial follows `source.postgres.mode` and `source.postgres.slot`, like a configured relay.
+    /// The trial follows `source.postgres.mode` and `source.postgres.slot`, like a configured
+    /// relay.
     Ordinary,
     /// The trial reads a temporary copy of this slot, so the slot itself does not advance.
     CopyOfSlot(String),
@@ -16,8 +18,10 @@ pub enum TrialSource {
 pub enum PreviewStart {
     /// It shows no existing row.
     NewRows,
-    /// It shows the rows that are not yet marked in the status column, if the table has such a column.
+    /// It shows the rows that are not yet marked in the status column, if the table has such a
+    /// column.
     UnsentRows,
-    /// It starts at the stored position of the relay with this name, and so shows the rows that the named relay has yet to deliver.
+    /// It starts at the stored position of the relay with this name, and so shows the rows that the
+    /// named relay has yet to deliver.
     PositionOfRelay(String),
 }

@@ -1,14 +1,16 @@
 //! Finds `$NAME` in a value where `${env:NAME}` or `${column}` was probably meant.
 //!
-//! The configuration parser calls this module for each value that it expands, and reports the result as a warning.
-//! Any value can hold a secret, so a warning never quotes the value, except for a column name in a template.
-//! A password can contain `$`, so a `$` in the middle of a word is assumed to be intended.
+//! The configuration parser calls this module for each value that it expands, and reports the
+//! result as a warning. Any value can hold a secret, so a warning never quotes the value, except
+//! for a column name in a template. A password can contain `$`, so a `$` in the middle of a word is
+//! assumed to be intended.
 
 use super::field::Field;
 use super::lint::{is_variable_name, looks_like_column};
 use super::mistakes::LikelyMistake;
 
-/// Azure Event Hubs requires the literal SASL user name `$ConnectionString`, so this name after a `$` is not a mistake.
+/// Azure Event Hubs requires the literal SASL user name `$ConnectionString`, so this name after a
+/// `$` is not a mistake.
 const EVENT_HUBS_USER: &str = "ConnectionString";
 
 /// The characters that separate the parts of a URL, a connection string or a list.
@@ -23,7 +25,8 @@ struct DollarName<'a> {
     after: Option<char>,
 }
 
-/// Looks for a `$NAME` that was probably meant as an environment variable, in a value that is not a template.
+/// Looks for a `$NAME` that was probably meant as an environment variable, in a value that is not a
+/// template.
 pub(super) fn find_in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     let is_reference = |found: &DollarName<'_>| {
         // A variable name is in upper case, as in `DB_HOST`.
@@ -41,7 +44,8 @@ pub(super) fn find_in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     })
 }
 
-/// Looks for a `$name` that was probably meant as a column or an environment variable, in a template.
+/// Looks for a `$name` that was probably meant as a column or an environment variable, in a
+/// template.
 pub(super) fn find_in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     // `$$` is a literal dollar sign, which begins no name.
     let written = field.unexpanded_text().ok()?.replace("$$", " ");
@@ -72,7 +76,8 @@ pub(super) fn find_in_template(field: &Field<'_>) -> Option<LikelyMistake> {
 }
 
 impl DollarName<'_> {
-    /// Whether the `$` is neither inside a word, as in `pa$sword`, nor escaped, as in a regular expression.
+    /// Whether the `$` is neither inside a word, as in `pa$sword`, nor escaped, as in a regular
+    /// expression.
     fn starts_word(&self) -> bool {
         self.before.is_none_or(|c| !c.is_alphanumeric() && !matches!(c, '$' | '\\'))
     }

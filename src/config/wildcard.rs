@@ -1,7 +1,7 @@
 //! Warns about a `*` or a comma in a value of a route's `match`.
 //!
-//! `match` compares both characters literally, but users often mean a wildcard or a list. The warning suggests
-//! the regular expression or YAML list to write instead.
+//! `match` compares both characters literally, but users often mean a wildcard or a list. The
+//! warning suggests the regular expression or YAML list to write instead.
 
 use regex::Regex;
 
@@ -10,8 +10,9 @@ use super::field::Field;
 use super::mistakes::LikelyMistake;
 use crate::primitives::terminal::is_unprintable;
 
-/// Returns a warning if a value of `field`, which is one entry of `match`, looks like a wildcard pattern or a comma-separated list.
-/// `texts` are the entry's values, with `${env:…}` and `${file:…}` expanded.
+/// Returns a warning if a value of `field`, which is one entry of `match`, looks like a wildcard
+/// pattern or a comma-separated list. `texts` are the entry's values, with `${env:…}` and
+/// `${file:…}` expanded.
 pub(super) fn find_in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
     let alternatives: Vec<&str> = texts.iter().flat_map(|text| split_at_commas(text)).collect();
     let has_star = texts.iter().any(|text| text.contains('*'));
@@ -52,21 +53,23 @@ pub(super) fn find_in_match(field: &Field<'_>, texts: &[String]) -> Option<Likel
     })
 }
 
-/// Returns the items of a comma-separated list, or `text` as the only item if it is not such a list.
+/// Returns the items of a comma-separated list, or `text` as the only item if it is not such a
+/// list.
 fn split_at_commas(text: &str) -> Vec<&str> {
     let items: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     if text.contains(',') && !items.is_empty() { items } else { vec![text] }
 }
 
-/// Returns whether a warning may quote the field's values. It may not if a value uses `${env:…}` or `${file:…}`, which may hold a secret.
-/// Nor may it quote a control character, because the user could not copy the suggestion from a terminal.
+/// Returns whether a warning may quote the field's values. It may not if a value uses `${env:…}` or
+/// `${file:…}`, which may hold a secret. Nor may it quote a control character, because the user
+/// could not copy the suggestion from a terminal.
 fn may_be_shown(field: &Field<'_>) -> bool {
     let is_plain = |written: &str| !written.contains("${") && !written.contains(is_unprintable);
     field.one_or_more().iter().all(|item| item.unexpanded_text().is_ok_and(is_plain))
 }
 
-/// Returns the regular expression that the user probably meant. A valid expression with `.*` is kept as it is.
-/// In any other text, `*` is taken as a wildcard.
+/// Returns the regular expression that the user probably meant. A valid expression with `.*` is
+/// kept as it is. In any other text, `*` is taken as a wildcard.
 fn intended_regex(text: &str) -> String {
     if text.contains(".*") && Regex::new(text).is_ok() {
         return text.to_owned();
@@ -81,7 +84,8 @@ fn regex_condition(patterns: impl Iterator<Item = String>) -> String {
     format!("{{regex: {}}}", quoted(&patterns.join("|")))
 }
 
-/// Quotes `text` for YAML, and escapes any `${`, so that the configuration parser reads it back unchanged.
+/// Quotes `text` for YAML, and escapes any `${`, so that the configuration parser reads it back
+/// unchanged.
 fn quoted(text: &str) -> String {
     format!("'{}'", escape_references(text).replace('\'', "''"))
 }

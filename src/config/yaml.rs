@@ -3,8 +3,9 @@
 //! Each field has its line and column, and its *path*, such as `routes[0].topic`. It also refers to
 //! the [`ParseContext`], which expands references when the value is read.
 //!
-//! The tree is built from the YAML parser's events, not by deserializing. A scalar therefore stays the text that
-//! was written (`password: 0123` keeps its zero), and an error can point at any key or value.
+//! The tree is built from the YAML parser's events, not by deserializing. A scalar therefore stays
+//! the text that was written (`password: 0123` keeps its zero), and an error can point at any key
+//! or value.
 
 use std::collections::HashMap;
 
@@ -16,12 +17,14 @@ use super::expand::ParseContext;
 use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location};
 
-/// The maximum number of values in one file, where each use of an alias counts as a full copy. It is far more than any real file has, but
-/// stops a file whose aliases of aliases expand exponentially.
+/// The maximum number of values in one file, where each use of an alias counts as a full copy. It
+/// is far more than any real file has, but stops a file whose aliases of aliases expand
+/// exponentially.
 const MAX_VALUES: usize = 100_000;
 
-/// By how many bytes the text in the tree may exceed the size of the file. The tree can be larger because each use of an alias is a full
-/// copy, and because each value stores its path, which repeats all keys above it.
+/// By how many bytes the text in the tree may exceed the size of the file. The tree can be larger
+/// because each use of an alias is a full copy, and because each value stores its path, which
+/// repeats all keys above it.
 const MAX_EXPANSION_BYTES: usize = 32 << 20;
 
 /// Parses one of pgoutbox's own files, which may have only one document.
@@ -52,7 +55,8 @@ struct Builder<'a> {
     anchors: HashMap<usize, Field<'a>>,
     /// The size of everything that has been built so far.
     total: Size,
-    /// The file belongs to another program, so several documents, tags and repeated keys are allowed.
+    /// The file belongs to another program, so several documents, tags and repeated keys are
+    /// allowed.
     is_foreign: bool,
 }
 
@@ -88,7 +92,8 @@ impl<'a> Builder<'a> {
         self.parser.next_event().unwrap_or(end).map_err(|error| self.syntax_error(&error))
     }
 
-    /// Reads the field that begins with `event`. `key` is the location of its key, if it is the value of a map entry.
+    /// Reads the field that begins with `event`. `key` is the location of its key, if it is the
+    /// value of a map entry.
     fn read_field(
         &mut self,
         event: Event<'a>,
@@ -143,7 +148,8 @@ impl<'a> Builder<'a> {
             context: self.context,
         };
         if let Some(anchor) = anchor {
-            // `anchors` keeps a deep copy with the same paths, which counts toward the size limits too.
+            // `anchors` keeps a deep copy with the same paths, which counts toward the size limits
+            // too.
             let extra_path_bytes = 0;
             self.total.add(Size::of(&field, extra_path_bytes), self.text, span)?;
             self.anchors.insert(anchor, field.clone());
@@ -185,8 +191,9 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Returns where a scalar's `text` begins in the file, after any opening quote, so that errors can point into it.
-    /// Returns `None` if the scalar uses escapes or spans several lines, because offsets in `text` then do not correspond to columns.
+    /// Returns where a scalar's `text` begins in the file, after any opening quote, so that errors
+    /// can point into it. Returns `None` if the scalar uses escapes or spans several lines,
+    /// because offsets in `text` then do not correspond to columns.
     fn verbatim_location(&self, text: &str, span: &Span) -> Option<Location> {
         let source = self.text.get(span.start.byte_offset()?..)?;
         let unquoted = source.strip_prefix(['"', '\'']);
@@ -199,15 +206,16 @@ impl<'a> Builder<'a> {
     /// Converts the parser's error, and adds hints for two common causes.
     fn syntax_error(&self, error: &ScanError) -> ConfigError {
         let mut message = format!("not valid YAML: {}", error.info());
-        // Inside a flow collection, `{…}` or `[…]`, YAML reads the braces of an unquoted `${…}` as syntax. That is the likely cause if
-        // the reported line, whose number is one-based, contains `${`.
+        // Inside a flow collection, `{…}` or `[…]`, YAML reads the braces of an unquoted `${…}` as
+        // syntax. That is the likely cause if the reported line, whose number is one-based,
+        // contains `${`.
         let line = error.marker().line().checked_sub(1).and_then(|n| self.text.lines().nth(n));
         if line.is_some_and(|line| line.contains("${")) {
             message.push_str(" (inside `[…]` and `{…}`, put `\"…\"` around `${…}`)");
         }
 
-        // Web pages and word processors insert no-break spaces. The parser may fail only on the next line, so both
-        // the reported line and the one before it are searched.
+        // Web pages and word processors insert no-break spaces. The parser may fail only on the
+        // next line, so both the reported line and the one before it are searched.
         let numbered_lines = (1..).zip(self.text.lines());
         let reported_line_index = error.marker().line().saturating_sub(1);
         let previous_line_index = reported_line_index.saturating_sub(1);
@@ -227,8 +235,8 @@ struct Size {
 }
 
 impl Size {
-    /// Returns the size of a copy of `field` in which each path is `extra_path_bytes` longer, as it may be when an
-    /// alias copies the field below another key.
+    /// Returns the size of a copy of `field` in which each path is `extra_path_bytes` longer, as it
+    /// may be when an alias copies the field below another key.
     fn of(field: &Field<'_>, extra_path_bytes: usize) -> Self {
         let own = Self { values: 1, bytes: field.path.len().saturating_add(extra_path_bytes) };
         let add_child = |size: Self, child| size.plus(Self::of(child, extra_path_bytes));
@@ -245,8 +253,8 @@ impl Size {
         Self { values, bytes: self.bytes.saturating_add(more.bytes) }
     }
 
-    /// Adds `more` to this total, and fails at `span` if that exceeds a limit. The length of `file_text` does not
-    /// count toward the byte limit.
+    /// Adds `more` to this total, and fails at `span` if that exceeds a limit. The length of
+    /// `file_text` does not count toward the byte limit.
     fn add(&mut self, more: Self, file_text: &str, span: &Span) -> Result<(), ConfigError> {
         *self = self.plus(more);
         if self.values > MAX_VALUES {
@@ -266,7 +274,8 @@ fn error_at(span: &Span, message: impl Into<String>) -> ConfigError {
     ConfigError::invalid(location(&span.start), message)
 }
 
-/// Converts the parser's position to a one-based location. The parser counts lines from 1, but columns from 0.
+/// Converts the parser's position to a one-based location. The parser counts lines from 1, but
+/// columns from 0.
 fn location(marker: &Marker) -> Location {
     Location {
         line: u32::try_from(marker.line()).unwrap_or(u32::MAX),
@@ -293,8 +302,9 @@ mod tests {
     fn expansion_is_limited_in_bytes() {
         let long = "x".repeat(100_000);
         let aliases = "*a,".repeat(1000);
-        // Each file expands to 1,000 copies of the long text: as an aliased value, as an aliased key (`? key`), in the
-        // paths of a list's items, and in the paths of an aliased list's items.
+        // Each file expands to 1,000 copies of the long text: as an aliased value, as an aliased
+        // key (`? key`), in the paths of a list's items, and in the paths of an aliased
+        // list's items.
         for text in [
             format!("a: &a {long}\nb: [{aliases}]"),
             format!("a: &a\n  ? {long}\n  : 1\nb: [{aliases}]"),

@@ -1,12 +1,14 @@
-//! Creates the IAM tokens with which the Kafka sink logs in to Amazon MSK, and the PostgreSQL client to RDS.
+//! Creates the IAM tokens with which the Kafka sink logs in to Amazon MSK, and the PostgreSQL
+//! client to RDS.
 //!
 //! A token is a presigned URL, which this process signs. A *credential lookup* gets credentials
 //! from a *provider* of AWS's SDK, such as the environment, a profile or the instance's role. Each
 //! login has its own lookup, so nothing is cached that could expire. The SQS and SNS sinks instead
 //! sign every request, with a [`Signer`] from their [`CredentialCache`].
 //!
-//! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client and [`session_name`] supplies the
-//! name of an STS role session. [`container`] fetches the credentials of an ECS or EKS container without the SDK.
+//! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client
+//! and [`session_name`] supplies the name of an STS role session. [`container`] fetches the
+//! credentials of an ECS or EKS container without the SDK.
 
 mod connector;
 mod sdk_error;
@@ -37,7 +39,8 @@ pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, Syst
     sign_msk_token(&find_identity(iam, region).await?, SystemTime::now())
 }
 
-/// Returns one token for each host and port in `servers`, in their order. A token serves as `user`'s password.
+/// Returns one token for each host and port in `servers`, in their order. A token serves as
+/// `user`'s password.
 pub async fn rds_tokens(
     iam: &AwsIam,
     servers: &[(&str, u16)],
@@ -49,12 +52,14 @@ pub async fn rds_tokens(
     servers.iter().map(|(host, port)| sign_rds_token(&identity, host, *port, user, now)).collect()
 }
 
-/// Looks up the credentials and the region to sign with. `region` is the one in the server's host name, if any.
+/// Looks up the credentials and the region to sign with. `region` is the one in the server's host
+/// name, if any.
 async fn find_identity(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
     match Identity::find(iam, region).await {
         Err(failure) if failure.error_code() == Some(sdk_error::INVALID_TOKEN) => {
-            // In ECS and EKS, credentials come from a local endpoint that may require an authorization token. AWS's SDK rejects such a
-            // token if it ends with a newline, so query the endpoint directly, with the token trimmed.
+            // In ECS and EKS, credentials come from a local endpoint that may require an
+            // authorization token. AWS's SDK rejects such a token if it ends with a
+            // newline, so query the endpoint directly, with the token trimmed.
             let container = ContainerEndpoint::from_env(iam, region).ok_or(failure)?;
             Box::pin(container.fetch_identity()).await
         }
@@ -80,7 +85,8 @@ fn sign_rds_token(
     user: &str,
     now: SystemTime,
 ) -> Result<Secret, Failure> {
-    // The hosts of an Aurora global database are in different regions, so each token is signed for its own host's region.
+    // The hosts of an Aurora global database are in different regions, so each token is signed for
+    // its own host's region.
     let region = region_of(host).unwrap_or(&identity.region);
     // An IPv6 address needs brackets in a URL.
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
@@ -94,8 +100,9 @@ fn sign_rds_token(
 /// Extracts the region from the host name of an MSK broker or RDS database.
 fn region_of(host: &str) -> Option<&str> {
     let (name, _) = host.split_once(".amazonaws.com")?;
-    // The last two labels, read from the right, are the service and the region. Their order depends on the service,
-    // and for RDS on whether the region is in China. The endpoint of a global database names no region.
+    // The last two labels, read from the right, are the service and the region. Their order depends
+    // on the service, and for RDS on whether the region is in China. The endpoint of a global
+    // database names no region.
     let mut labels = name.rsplit('.');
     match (labels.next()?, labels.next()?) {
         ("rds", "global") => None,
@@ -130,8 +137,8 @@ mod tests {
         Identity { credentials, region: "us-east-1".to_owned() }
     }
 
-    /// The cases are `get-vanilla-query-order-key-case` and `get-vanilla-with-session-token` from AWS's test suite
-    /// for Signature Version 4.
+    /// The cases are `get-vanilla-query-order-key-case` and `get-vanilla-with-session-token` from
+    /// AWS's test suite for Signature Version 4.
     #[test]
     fn signatures_are_those_that_aws_publishes() {
         let session_token = "6e86291e8372ff2a2260956d9b8aae1d763fbf315fa00fa31553b73ebf194267";
@@ -202,7 +209,8 @@ mod tests {
         assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 60));
     }
 
-    /// The expected signature was computed with an independent implementation of Signature Version 4.
+    /// The expected signature was computed with an independent implementation of Signature
+    /// Version 4.
     #[test]
     fn an_rds_token_is_for_one_host_port_and_user() {
         let host = "shop.x1.eu-west-1.rds.amazonaws.com";

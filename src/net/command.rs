@@ -1,4 +1,5 @@
-//! Runs the commands that print a secret, which are configured as `password_command` or `token_command`.
+//! Runs the commands that print a secret, which are configured as `password_command` or
+//! `token_command`.
 //!
 //! A command's run time and output are limited. Its output is never shown, not even when it fails.
 
@@ -18,8 +19,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 const MAX_SECRET_BYTES: u64 = 64 << 10;
 
-/// Runs `command`, blocking until it ends, and returns its standard output without trailing whitespace.
-/// `setting` is the name of the command's setting, for messages.
+/// Runs `command`, blocking until it ends, and returns its standard output without trailing
+/// whitespace. `setting` is the name of the command's setting, for messages.
 pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
     let SecretCommand { program, arguments } = command;
     let failed = |what: String| {
@@ -65,8 +66,8 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
     }
 }
 
-/// Reads the child's output, closes the pipe, and waits for the child to exit. It stops reading one byte beyond
-/// [`MAX_SECRET_BYTES`], which tells the caller that the output is too long.
+/// Reads the child's output, closes the pipe, and waits for the child to exit. It stops reading one
+/// byte beyond [`MAX_SECRET_BYTES`], which tells the caller that the output is too long.
 fn wait_for_output(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut printed = Vec::new();
     if let Some(output) = child.stdout.take() {
@@ -96,7 +97,8 @@ mod tests {
             ("true", "`password_command` produced no output"),
             ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
             ("exec yes hush", "`password_command` printed more than 64 KiB"),
-            // This prints 64 KiB and one byte. Unlike the endless command above, it exits successfully, but must still be rejected.
+            // This prints 64 KiB and one byte. Unlike the endless command above, it exits
+            // successfully, but must still be rejected.
             ("yes hush | head -c 65537", "`password_command` printed more than 64 KiB"),
         ] {
             assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");
@@ -113,7 +115,8 @@ mod tests {
         let failure = shell(&format!("sleep 600 & echo $! > {}; wait", file.display()));
         assert!(failure.unwrap_err().to_string().contains("timed out after 10 s"));
         let pid: i32 = std::fs::read_to_string(file).unwrap().trim().parse().unwrap();
-        // The child ends soon after the signal, but may remain a zombie (state `Z`) until it is reaped.
+        // The child ends soon after the signal, but may remain a zombie (state `Z`) until it is
+        // reaped.
         let is_gone = || {
             let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
             state.is_empty() || state.contains(") Z ")

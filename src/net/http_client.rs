@@ -1,5 +1,6 @@
-//! Sends HTTP requests with `reqwest` to a running relay, RabbitMQ's management API, schema registries, token
-//! endpoints and alert receivers. Requests to one server share their connections, until a certificate file changes.
+//! Sends HTTP requests with `reqwest` to a running relay, RabbitMQ's management API, schema
+//! registries, token endpoints and alert receivers. Requests to one server share their connections,
+//! until a certificate file changes.
 //!
 //! No error here shows more of a URL than its origin, because the rest may be a secret.
 
@@ -29,8 +30,9 @@ pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
 pub use transport::proxy_for;
 
-/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried
-/// after a status that [`is_temporary`]. A response with an error status is still returned as `Ok`.
+/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects,
+/// and are retried after a status that [`is_temporary`]. A response with an error status is still
+/// returned as `Ok`.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
     /// `http://host:port/path?query` or `https://…`.
@@ -67,7 +69,8 @@ impl Peer<'_> {
         self.request(path, RequestBody::Nothing, may_use_proxy, is_temporary).await
     }
 
-    /// Like [`Self::get`], but returns a 429 at once, for a caller that waits for rate limits itself.
+    /// Like [`Self::get`], but returns a 429 at once, for a caller that waits for rate limits
+    /// itself.
     pub async fn get_unless_throttled(&self, path: &str) -> HttpResult {
         let may_use_proxy = true;
         self.request(path, RequestBody::Nothing, may_use_proxy, |it| it.is_server_error()).await
@@ -86,7 +89,8 @@ impl Peer<'_> {
         self.request(extra_path, RequestBody::Form(form), may_use_proxy, is_temporary).await
     }
 
-    /// Sends a request, and retries it a limited number of times while `should_retry` accepts the status.
+    /// Sends a request, and retries it a limited number of times while `should_retry` accepts the
+    /// status.
     async fn request(
         &self,
         path: &str,
@@ -104,8 +108,9 @@ impl Peer<'_> {
         let transport = Transport::new(&url, self.name, self.tls, options)?;
 
         let method = if is_get { Method::GET } else { Method::POST };
-        // If a proxy or a connection fails, the transport can resend the request, so the server may receive it twice. Retrying a 502 has
-        // the same risk, because the server behind the gateway may already have handled the request. The transport may therefore repeat
+        // If a proxy or a connection fails, the transport can resend the request, so the server may
+        // receive it twice. Retrying a 502 has the same risk, because the server behind the
+        // gateway may already have handled the request. The transport may therefore repeat
         // exactly the requests that the caller would retry after a 502.
         let is_repeatable = should_retry(StatusCode::BAD_GATEWAY);
         let attempt = || {
@@ -140,15 +145,16 @@ impl Peer<'_> {
 }
 
 impl RelayPeer {
-    /// Sends a GET request like [`Peer::get`], but does not retry a 503. From a relay, that status is a valid answer about its state,
-    /// for example that it is not ready.
+    /// Sends a GET request like [`Peer::get`], but does not retry a 503. From a relay, that status
+    /// is a valid answer about its state, for example that it is not ready.
     pub async fn get(&self, path: &str) -> HttpResult {
         let should_retry =
             |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
         self.request(path, RequestBody::Nothing, should_retry).await
     }
 
-    /// Posts a command without any retry, because a command that failed may still have been applied.
+    /// Posts a command without any retry, because a command that failed may still have been
+    /// applied.
     pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
         let never_retry = |_: StatusCode| false;
         self.request(path, RequestBody::Json(&json), never_retry).await
@@ -172,7 +178,8 @@ pub fn encode_url_component(text: &str) -> String {
     percent_encode(text.as_bytes())
 }
 
-/// Appends `path` to the path of the HTTP URL `base`. If `path` has a query, it is appended to that of `base`.
+/// Appends `path` to the path of the HTTP URL `base`. If `path` has a query, it is appended to that
+/// of `base`.
 pub fn join_url(base: &str, path: &str) -> Result<Url, HttpError> {
     let mut url = Url::parse(base).map_err(|_| HttpError::Url)?;
     if !matches!(url.scheme(), "http" | "https") {

@@ -1,9 +1,10 @@
 //! Exports spans over OTLP/HTTP, as the standard `OTEL_*` variables configure it.
 //!
-//! The relay puts spans into a bounded [`SpanQueue`], and a separate thread sends them, so a slow collector never
-//! delays events.
+//! The relay puts spans into a bounded [`SpanQueue`], and a separate thread sends them, so a slow
+//! collector never delays events.
 //!
-//! - `exporter` runs that thread, and `client` is the HTTP client with which it reaches the collector.
+//! - `exporter` runs that thread, and `client` is the HTTP client with which it reaches the
+//!   collector.
 //! - `convert` turns the relay's record of a delivery into an OpenTelemetry span.
 //! - `sampler` decides which traces get spans.
 
@@ -29,8 +30,9 @@ use crate::primitives::span::SpanQueue;
 /// How long an exiting process waits for its last spans.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A handle on the exporter's thread, which sends the remaining spans and ends when every [`SpanQueue`] is dropped.
-/// Nothing is ever sent on the wrapped channel. The thread owns the sender, so the channel closes when the thread ends.
+/// A handle on the exporter's thread, which sends the remaining spans and ends when every
+/// [`SpanQueue`] is dropped. Nothing is ever sent on the wrapped channel. The thread owns the
+/// sender, so the channel closes when the thread ends.
 #[derive(Debug)]
 pub struct SpanExport(oneshot::Receiver<()>);
 
@@ -69,7 +71,8 @@ impl SpanExport {
         Ok(Some((queue, Self(finished))))
     }
 
-    /// Waits up to [`FLUSH_TIMEOUT`] for the thread to send its remaining spans. The queues must be dropped first.
+    /// Waits up to [`FLUSH_TIMEOUT`] for the thread to send its remaining spans. The queues must be
+    /// dropped first.
     pub async fn wait_for_flush(self) {
         drop(tokio::time::timeout(FLUSH_TIMEOUT, self.0).await);
     }

@@ -1,8 +1,8 @@
 //! Looks up a password from its configured source: a fixed value, a file or a command.
 //!
-//! Sources and sinks call this module when they connect, so passwords can be rotated while the relay runs. A new
-//! password applies to the next connection, and existing connections stay open. If the password is a token,
-//! [`jwt_expiry`] tells its user when to look it up again.
+//! Sources and sinks call this module when they connect, so passwords can be rotated while the
+//! relay runs. A new password applies to the next connection, and existing connections stay open.
+//! If the password is a token, [`jwt_expiry`] tells its user when to look it up again.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +17,8 @@ use super::command;
 use crate::config::{PasswordSource, Secret, without_newline};
 use crate::primitives::failure::Failure;
 
-/// Returns the current password, and blocks while a command runs. `section` names the part of the configuration
-/// that contains `password` or `password_command`, for messages.
+/// Returns the current password, and blocks while a command runs. `section` names the part of the
+/// configuration that contains `password` or `password_command`, for messages.
 pub fn look_up_blocking(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     match source {
         PasswordSource::Fixed(password) => Ok(password.clone()),
@@ -40,7 +40,8 @@ pub async fn look_up_async(source: &PasswordSource, section: &str) -> Result<Sec
     found.map_err(|_| Failure::transient("looking up the password was interrupted"))?
 }
 
-/// Returns the time in the token's `exp` claim, or `None` unless it is a JSON Web Token with that claim.
+/// Returns the time in the token's `exp` claim, or `None` unless it is a JSON Web Token with that
+/// claim.
 pub fn jwt_expiry(token: &str) -> Option<SystemTime> {
     // The format is `header.payload.signature`.
     let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
@@ -56,7 +57,8 @@ struct Claims {
     exp: f64,
 }
 
-/// Reads a password file. A missing or empty file is a transient failure, because it is probably being replaced.
+/// Reads a password file. A missing or empty file is a transient failure, because it is probably
+/// being replaced.
 fn read_password_file(path: &Path) -> Result<Secret, Failure> {
     let failed = |what| Failure::transient(format!("password file `{}` {what}", path.display()));
     let text = fs::read_to_string(path).map_err(|error| failed("cannot be read").cause(error))?;

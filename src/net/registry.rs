@@ -1,12 +1,15 @@
-//! Loads the schemas of routes from schema registries, for the relay and for commands that encode events.
+//! Loads the schemas of routes from schema registries, for the relay and for commands that encode
+//! events.
 //!
-//! The submodules implement the route settings `avro` and `json_schema`. This file implements the setting `schema`, which
-//! only prefixes an already encoded payload with its schema ID. In Confluent's wire format, that prefix is a zero
-//! byte and the four-byte ID. For Protobuf, the *message index* follows: the position of the message type in its
-//! `.proto` file, with one number per level of nesting.
+//! The submodules implement the route settings `avro` and `json_schema`. This file implements the
+//! setting `schema`, which only prefixes an already encoded payload with its schema ID. In
+//! Confluent's wire format, that prefix is a zero byte and the four-byte ID. For Protobuf, the
+//! *message index* follows: the position of the message type in its `.proto` file, with one number
+//! per level of nesting.
 //!
-//! The ID is fetched once, before the first event. An event that is sent twice therefore has the same prefix both times. That also holds
-//! across a restart, if the configuration names a fixed version of the schema.
+//! The ID is fetched once, before the first event. An event that is sent twice therefore has the
+//! same prefix both times. That also holds across a restart, if the configuration names a fixed
+//! version of the schema.
 //!
 //! The module `crate::schema` defines the terms, such as schema setting, primary version, fallback
 //! and refresh.
@@ -15,7 +18,8 @@
 //! - `rules` reads a version's rules, such as those for encryption.
 //! - `client` sends the requests to a Confluent or Apicurio registry.
 //! - `versions` fetches and compiles the versions of one subject that a route may use.
-//! - `load` does that for all routes before the first event. Its [`avro_by_id`] fetches one schema, to decode a record that has its ID.
+//! - `load` does that for all routes before the first event. Its [`avro_by_id`] fetches one schema,
+//!   to decode a record that has its ID.
 //! - `refresh` polls for new versions and subjects while the relay runs.
 
 mod context;
@@ -44,12 +48,14 @@ pub struct Schema {
     kind: Option<String>,
 }
 
-/// Fetches the schemas of all routes, stores the payload prefixes and compiled schemas in `routes`, and logs them.
-/// `purpose` says whether a relay, a standby or a command loads them, which determines how much is loaded.
+/// Fetches the schemas of all routes, stores the payload prefixes and compiled schemas in `routes`,
+/// and logs them. `purpose` says whether a relay, a standby or a command loads them, which
+/// determines how much is loaded.
 ///
 /// # Errors
 ///
-/// The failure is transient if a registry is unavailable, and fixable if a schema is missing or unusable.
+/// The failure is transient if a registry is unavailable, and fixable if a schema is missing or
+/// unusable.
 pub async fn resolve_route_schemas(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -92,7 +98,8 @@ fn log_rules(loaded: &LoadedSchemas) {
 ///
 /// # Errors
 ///
-/// The failure is fixable if the schema is missing or access is denied, and transient if the registry is unavailable.
+/// The failure is fixable if the schema is missing or access is denied, and transient if the
+/// registry is unavailable.
 pub async fn fetch_schema_metadata(
     config: &SchemaConfig,
     purpose: LoadPurpose,
@@ -134,8 +141,9 @@ impl Schema {
     }
 }
 
-/// Appends `number` as a zigzag varint, like Protobuf's `sint32`. Zigzag encoding doubles a non-negative number.
-/// Each byte then holds seven bits, and its high bit says that another byte follows.
+/// Appends `number` as a zigzag varint, like Protobuf's `sint32`. Zigzag encoding doubles a
+/// non-negative number. Each byte then holds seven bits, and its high bit says that another byte
+/// follows.
 fn put_varint(bytes: &mut Vec<u8>, number: u64) {
     let mut rest = number << 1;
     while rest >= 0x80 {

@@ -5,10 +5,11 @@ use openssl::x509::store::X509StoreBuilderRef;
 
 use crate::primitives::failure::Failure;
 
-/// Adds the system's CA certificates to `store`. If there are none, the failure tells the user to name a CA file in
-/// `setting`.
+/// Adds the system's CA certificates to `store`. If there are none, the failure tells the user to
+/// name a CA file in `setting`.
 ///
-/// OpenSSL's default paths are not used, because the portable build bundles an OpenSSL whose paths exist on no system.
+/// OpenSSL's default paths are not used, because the portable build bundles an OpenSSL whose paths
+/// exist on no system.
 pub fn add_system_roots(store: &mut X509StoreBuilderRef, setting: &str) -> Result<(), Failure> {
     let found = rustls_native_certs::load_native_certs();
     let roots = found.certs.iter().filter_map(|root| X509::from_der(root).ok());

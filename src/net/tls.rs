@@ -1,8 +1,9 @@
-//! Configures rustls for connections to brokers and HTTP servers, and for the relay's own HTTP endpoint. It also
-//! turns TLS errors into failures with a fix.
+//! Configures rustls for connections to brokers and HTTP servers, and for the relay's own HTTP
+//! endpoint. It also turns TLS errors into failures with a fix.
 //!
-//! Each new configuration reads its certificate files again. Only the system's CAs for HTTP clients are cached, in the submodule
-//! `system`. A parameter named `setting` is the configuration key of a file, for use in messages.
+//! Each new configuration reads its certificate files again. Only the system's CAs for HTTP clients
+//! are cached, in the submodule `system`. A parameter named `setting` is the configuration key of a
+//! file, for use in messages.
 //!
 //! The submodule `pinned` has a verifier that trusts one given server certificate.
 
@@ -29,12 +30,13 @@ use self::system::{SYSTEM_VERIFIER, SystemVerifier};
 use crate::config::{HttpTls, TlsFiles};
 use crate::primitives::failure::Failure;
 
-/// Performs the TLS handshake over `socket`. The server's certificate must be valid for `host`, and `peer` is the
-/// server's name in messages.
+/// Performs the TLS handshake over `socket`. The server's certificate must be valid for `host`, and
+/// `peer` is the server's name in messages.
 ///
 /// # Errors
 ///
-/// The failure is fixable for an unreadable file or an untrusted certificate, and transient for a network error.
+/// The failure is fixable for an unreadable file or an untrusted certificate, and transient for a
+/// network error.
 pub(crate) async fn connect(
     files: &TlsFiles,
     peer: &str,
@@ -70,7 +72,8 @@ fn suggested_fix(error: &Error) -> Option<&'static str> {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => Some("connect with a host name that matches the server certificate"),
-        // The usual cause is a server that presents a CA certificate as its own, for which rustls has no variant.
+        // The usual cause is a server that presents a CA certificate as its own, for which rustls
+        // has no variant.
         Error::InvalidCertificate(CertificateError::Other(_)) => Some(
             "the server needs an X.509 v3 certificate that is not a CA; for a self-signed one, add `-addext basicConstraints=CA:FALSE` to `openssl req`",
         ),
@@ -112,14 +115,16 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
-        // The pinned certificate can verify the server by itself, so the system need not have any CA.
+        // The pinned certificate can verify the server by itself, so the system need not have any
+        // CA.
         None if files.pinned.is_some() => {
             system_roots("tls.ca_file").unwrap_or_else(|_| RootCertStore::empty())
         }
         None => system_roots("tls.ca_file")?,
     };
 
-    // An unreadable pinned certificate is ignored, because a command may run on another host than the relay, where the file is missing.
+    // An unreadable pinned certificate is ignored, because a command may run on another host than
+    // the relay, where the file is missing.
     if let Some(path) = &files.pinned
         && let Ok(chain) = read_certificates("cert_file", path)
     {
@@ -132,10 +137,12 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     config_with_roots(roots, files)
 }
 
-/// Builds an HTTP client's configuration. Unlike [`client_config`], it uses the cache of the system's CAs.
+/// Builds an HTTP client's configuration. Unlike [`client_config`], it uses the cache of the
+/// system's CAs.
 ///
-/// A client for plain HTTP needs one too, because a proxy or a redirect may lead to TLS. It reads the system's CAs only when that
-/// happens. If one of its `files` is unusable, it trusts no CA instead of failing.
+/// A client for plain HTTP needs one too, because a proxy or a redirect may lead to TLS. It reads
+/// the system's CAs only when that happens. If one of its `files` is unusable, it trusts no CA
+/// instead of failing.
 pub(crate) fn http_client_config(
     files: &TlsFiles,
     is_https: bool,
@@ -158,7 +165,8 @@ fn config_with_cached_system_roots(files: &TlsFiles) -> Result<ClientConfig, Fai
     Ok(config)
 }
 
-/// Builds a configuration that trusts `roots`, and presents the client certificate of `files` if there is one.
+/// Builds a configuration that trusts `roots`, and presents the client certificate of `files` if
+/// there is one.
 fn config_with_roots(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let builder = builder_with_roots(roots)?;
     let Some((certificate, key)) = &files.identity else {
@@ -170,7 +178,8 @@ fn config_with_roots(roots: RootCertStore, files: &TlsFiles) -> Result<ClientCon
     with_client_certificate(builder, ["tls.cert_file", key_setting], certificate, key)
 }
 
-/// Reads the certificate and key of the relay's HTTP endpoint, and builds the server's configuration.
+/// Reads the certificate and key of the relay's HTTP endpoint, and builds the server's
+/// configuration.
 pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
     let chain = read_certificates("http.tls.cert_file", &files.cert_file)?;
     let key = private_key(
@@ -191,8 +200,8 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
     })
 }
 
-/// Returns a failure if the certificate of the relay's HTTP endpoint has expired. The relay still serves with such
-/// a certificate, but its clients reject it.
+/// Returns a failure if the certificate of the relay's HTTP endpoint has expired. The relay still
+/// serves with such a certificate, but its clients reject it.
 pub(crate) fn expired_certificate_failure(files: &HttpTls) -> Option<Failure> {
     let chain = read_certificates("http.tls.cert_file", &files.cert_file).ok()?;
     let certificate = openssl::x509::X509::from_der(chain.first()?).ok()?;
@@ -205,7 +214,8 @@ pub(crate) fn expired_certificate_failure(files: &HttpTls) -> Option<Failure> {
     })
 }
 
-/// Returns a configuration that trusts no CA, for a client that must have one but is not expected to use TLS.
+/// Returns a configuration that trusts no CA, for a client that must have one but is not expected
+/// to use TLS.
 pub(crate) fn config_without_roots() -> Result<ClientConfig, Failure> {
     Ok(builder_with_roots(RootCertStore::empty())?.with_no_client_auth())
 }
@@ -220,8 +230,8 @@ fn builder_with_roots(
     Ok(builder.with_root_certificates(roots))
 }
 
-/// Completes `builder` with a client certificate. `settings` are the configuration keys of the certificate file and
-/// of the key file.
+/// Completes `builder` with a client certificate. `settings` are the configuration keys of the
+/// certificate file and of the key file.
 pub(crate) fn with_client_certificate(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     settings: [&str; 2],

@@ -1,4 +1,5 @@
-//! Says which column a configured name means after a migration has renamed, replaced or dropped columns.
+//! Says which column a configured name means after a migration has renamed, replaced or dropped
+//! columns.
 //!
 //! A backend that has a column history fills in a shape's [`ColumnBindings`]. Everywhere else they
 //! are empty, and a name means the column that has it.
@@ -13,7 +14,8 @@ pub const MISSING_COLUMN_CODE: &str = "missing_column";
 pub struct ColumnBindings {
     /// The configured names that do not simply mean the column of that name.
     pub names: Vec<(String, Binding)>,
-    /// Why the rows must wait for an operator, if the column for a configured name is gone or uncertain.
+    /// Why the rows must wait for an operator, if the column for a configured name is gone or
+    /// uncertain.
     pub hold: Option<ColumnHold>,
     /// The key columns that a migration is replacing, while the rows have both the old and the new
     /// column. The list is empty at all other times.
@@ -44,7 +46,8 @@ pub enum Binding {
     Null,
 }
 
-/// The reason why rows cannot be turned into events, and the change of the configuration that releases them.
+/// The reason why rows cannot be turned into events, and the change of the configuration that
+/// releases them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnHold {
     /// Identifies the hold: the configured table or pattern, a dot, and the column's name.
@@ -64,7 +67,8 @@ impl ColumnBindings {
         }
     }
 
-    /// Returns the name by which the configuration refers to the column at `index`, if that is not the column's own name.
+    /// Returns the name by which the configuration refers to the column at `index`, if that is not
+    /// the column's own name.
     pub fn alias_of(&self, index: usize) -> Option<&str> {
         let (name, _) =
             self.names.iter().find(|(_, binding)| *binding == Binding::Column(index))?;

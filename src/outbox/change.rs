@@ -1,4 +1,5 @@
-//! Defines what a source reports besides the values of rows: transactions, column descriptions and logical messages.
+//! Defines what a source reports besides the values of rows: transactions, column descriptions and
+//! logical messages.
 
 use bytes::Bytes;
 
@@ -32,11 +33,13 @@ pub struct Column {
 /// A logical decoding message, which an application writes with `pg_logical_emit_message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogicalMessage {
-    /// Whether the message is part of its transaction. Otherwise the server sends it immediately, outside any transaction.
+    /// Whether the message is part of its transaction. Otherwise the server sends it immediately,
+    /// outside any transaction.
     pub is_transactional: bool,
     /// The message's position in the WAL, which is unique to it.
     pub lsn: Lsn,
     pub prefix: Bytes,
-    /// The content, or `Err` with its length in bytes if the source discarded it because it exceeds the size limit.
+    /// The content, or `Err` with its length in bytes if the source discarded it because it
+    /// exceeds the size limit.
     pub content: Result<Bytes, u32>,
 }

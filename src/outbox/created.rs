@@ -1,4 +1,5 @@
-//! Finds the column with a row's creation time, which latency metrics and receipts use, and parses PostgreSQL's timestamps.
+//! Finds the column with a row's creation time, which latency metrics and receipts use, and parses
+//! PostgreSQL's timestamps.
 
 use time::{Date, Month, Time};
 
@@ -8,8 +9,8 @@ use crate::primitives::timestamp::Timestamp;
 
 const CREATED_AT: &str = "created_at";
 
-/// The types that a creation time can have. The relay's SQL sessions set the time zone to UTC and the date style to ISO.
-/// A `timestamp` without a time zone is assumed to be in UTC.
+/// The types that a creation time can have. The relay's SQL sessions set the time zone to UTC and
+/// the date style to ISO. A `timestamp` without a time zone is assumed to be in UTC.
 const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 
 /// Returns the index of the column `created_at`, if it exists and is a timestamp.
@@ -17,10 +18,11 @@ pub(super) fn created_at_column(columns: &[Column], bindings: &ColumnBindings) -
     find_timestamp_column(columns, bindings, CREATED_AT)
 }
 
-/// Returns the index of the timestamp column that receipts store to tell rows with the same ID apart.
+/// Returns the index of the timestamp column that receipts store to tell rows with the same ID
+/// apart.
 ///
-/// That is `created_at`, or else the column by which retention measures a row's age. The status column does not qualify,
-/// because the relay itself changes it.
+/// That is `created_at`, or else the column by which retention measures a row's age. The status
+/// column does not qualify, because the relay itself changes it.
 pub fn receipt_time_column(
     config: &TableConfig,
     columns: &[Column],
@@ -45,18 +47,21 @@ fn find_timestamp_column(
 }
 
 impl OutboxEvent {
-    /// Returns the row's `created_at` in microseconds since the Unix epoch, or `None` if it is missing or cannot be parsed.
+    /// Returns the row's `created_at` in microseconds since the Unix epoch, or `None` if it is
+    /// missing or cannot be parsed.
     pub fn created_at_micros(&self) -> Option<i64> {
         self.micros_in_column(self.shape.created_at?)
     }
 
-    /// Returns the creation time that is stored in the event's receipt. See [`receipt_time_column`].
+    /// Returns the creation time that is stored in the event's receipt. See
+    /// [`receipt_time_column`].
     pub fn receipt_time(&self) -> Option<Timestamp> {
         self.micros_in_column(self.shape.receipt_time?).map(Timestamp::from_micros)
     }
 
-    /// Parses the timestamp in the column with this index. Returns `None` if it is invalid, or if the row has no text for it:
-    /// the value is NULL, an unchanged TOAST value, or was omitted for its size.
+    /// Parses the timestamp in the column with this index. Returns `None` if it is invalid, or if
+    /// the row has no text for it: the value is NULL, an unchanged TOAST value, or was omitted
+    /// for its size.
     fn micros_in_column(&self, column: usize) -> Option<i64> {
         match self.tuple.value(column)? {
             Value::Text(text) => parse_timestamp_micros(text),
@@ -67,10 +72,11 @@ impl OutboxEvent {
 
 /// Parses a timestamp in PostgreSQL's text format into microseconds since the Unix epoch.
 ///
-/// It accepts `2026-11-30 09:05:00.00025+00`, also with a `T` for the space. The fraction and the `+00` are optional.
-/// Anything else, such as `infinity` or a five-digit year, gives `None`.
+/// It accepts `2026-11-30 09:05:00.00025+00`, also with a `T` for the space. The fraction and the
+/// `+00` are optional. Anything else, such as `infinity` or a five-digit year, gives `None`.
 ///
-/// This runs for every event, and takes a tenth of the time that the parser of the `time` crate needs.
+/// This runs for every event, and takes a tenth of the time that the parser of the `time` crate
+/// needs.
 pub fn parse_timestamp_micros(text: &[u8]) -> Option<i64> {
     let text = text.strip_suffix(b"+00").unwrap_or(text);
     // `YYYY-MM-DD HH:MM:SS` has 19 bytes.

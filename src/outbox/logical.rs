@@ -1,11 +1,14 @@
-//! Converts logical messages, which applications write with `pg_logical_emit_message`, into outbox events.
+//! Converts logical messages, which applications write with `pg_logical_emit_message`, into outbox
+//! events.
 //!
-//! Each message is copied into a synthetic row, so that the rest of the relay treats messages and table rows alike.
+//! Each message is copied into a synthetic row, so that the rest of the relay treats messages and
+//! table rows alike.
 //!
-//! The configuration has one [`LogicalConfig`] for each message prefix that the relay reads. Its `content` setting
-//! determines the row's columns. With `columns`, the content is a JSON object, and each member becomes a column. With
-//! `payload`, the whole content becomes the payload column. Its `table` field has the same settings as a real outbox
-//! table, and says which column has which role.
+//! The configuration has one [`LogicalConfig`] for each message prefix that the relay reads. Its
+//! `content` setting determines the row's columns. With `columns`, the content is a JSON object,
+//! and each member becomes a column. With `payload`, the whole content becomes the payload column.
+//! Its `table` field has the same settings as a real outbox table, and says which column has which
+//! role.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -19,15 +22,17 @@ use super::{Column, LogicalMessage, OutboxEvent, Role, Shape, Transaction, Tuple
 use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
 use crate::primitives::lsn::Lsn;
 
-/// The most shapes that are cached for one prefix. A full cache is cleared. Each distinct sequence of JSON member names and
-/// types needs its own shape, but an application writes only a few such sequences, so the limit can be small.
+/// The most shapes that are cached for one prefix. A full cache is cleared. Each distinct sequence
+/// of JSON member names and types needs its own shape, but an application writes only a few such
+/// sequences, so the limit can be small.
 const MAX_CACHED_SHAPES: usize = 32;
 
-/// The name of the column for content that should be a JSON object, but is not one or was too large to be kept. No role
-/// maps to this column, so the event has no payload.
+/// The name of the column for content that should be a JSON object, but is not one or was too large
+/// to be kept. No role maps to this column, so the event has no payload.
 const UNREADABLE_CONTENT_COLUMN: &str = "(content)";
 
-/// Converts messages into events. For each configured prefix, it has the configuration and a cache of the shapes seen.
+/// Converts messages into events. For each configured prefix, it has the configuration and a cache
+/// of the shapes seen.
 #[derive(Debug)]
 pub struct LogicalMessages(Vec<(LogicalConfig, Vec<Arc<Shape>>)>);
 
@@ -38,8 +43,8 @@ impl LogicalMessages {
 
     /// Converts `message` into an event. Returns `None` if its prefix is not configured.
     ///
-    /// Content in the wrong format gives an event without a payload. Routing reports that event as undeliverable, so the
-    /// message is not lost silently.
+    /// Content in the wrong format gives an event without a payload. Routing reports that event as
+    /// undeliverable, so the message is not lost silently.
     pub fn decode(
         &mut self,
         message: &LogicalMessage,
@@ -49,7 +54,8 @@ impl LogicalMessages {
             self.0.iter_mut().find(|(config, _)| config.prefix().as_bytes() == message.prefix)?;
         let mut members = split_content(config.content, message);
 
-        // Generate an ID if the message has none, or if it is null. The ID is the member `id`, unless another is configured.
+        // Generate an ID if the message has none, or if it is null. The ID is the member `id`,
+        // unless another is configured.
         let id_column = match config.table.columns.get(Role::Id.name()) {
             Some(ColumnConfig::Name(member)) => member,
             _ => Role::Id.name(),
@@ -71,8 +77,8 @@ impl LogicalMessages {
     }
 }
 
-/// Returns the shape that all messages of a prefix have with `content: payload`. Returns `None` with `content: columns`,
-/// where the shape depends on each message.
+/// Returns the shape that all messages of a prefix have with `content: payload`. Returns `None`
+/// with `content: columns`, where the shape depends on each message.
 pub fn fixed_shape(config: &LogicalConfig) -> Option<Shape> {
     let column = |role: Role| Column { name: role.name().to_owned(), type_oid: types::TEXT };
     // The order is that of `decode`, which appends the generated ID after the payload.
@@ -125,7 +131,8 @@ fn split_content(format: LogicalContent, message: &LogicalMessage) -> Vec<Member
     vec![Member { name: name.into(), type_oid: types::TEXT, value: text }]
 }
 
-/// The members of a JSON object, in their original order. If a name occurs twice, only the last member is kept.
+/// The members of a JSON object, in their original order. If a name occurs twice, only the last
+/// member is kept.
 struct Object<'a>(Vec<Member<'a>>);
 
 impl<'de> Deserialize<'de> for Object<'de> {
@@ -156,8 +163,8 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 }
 
-/// Returns the column's type OID and value for one JSON value. A string is unescaped, `null` becomes NULL, and any other
-/// value keeps its exact JSON text.
+/// Returns the column's type OID and value for one JSON value. A string is unescaped, `null`
+/// becomes NULL, and any other value keeps its exact JSON text.
 fn column_type_and_value(json: &str) -> serde_json::Result<(u32, MemberValue<'_>)> {
     Ok(match json.as_bytes() {
         b"null" => (types::TEXT, MemberValue::Null),
@@ -176,8 +183,8 @@ fn column_type_and_value(json: &str) -> serde_json::Result<(u32, MemberValue<'_>
 #[derive(Deserialize)]
 struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Returns the shape for `members` from the cache `shapes`, and adds it if it is new. Messages with the same member
-/// names and types, in the same order, thus share one shape.
+/// Returns the shape for `members` from the cache `shapes`, and adds it if it is new. Messages with
+/// the same member names and types, in the same order, thus share one shape.
 fn cached_shape(
     config: &LogicalConfig,
     shapes: &mut Vec<Arc<Shape>>,
@@ -208,7 +215,8 @@ fn cached_shape(
     shape
 }
 
-/// Generates the ID of a message that has none. It is unique, and the same each time that the message is read.
+/// Generates the ID of a message that has none. It is unique, and the same each time that the
+/// message is read.
 ///
 /// The ID is a version 7 UUID, with the message's LSN in place of the random bits:
 ///
@@ -244,8 +252,8 @@ mod tests {
     /// The arbitrary LSN of every test message. Its digits reappear at the end of a generated ID.
     const LSN: u64 = 0x16b_3748;
 
-    /// Converts a message with `content`, and returns the event and its columns as `name: value`. `prefix_yaml` is the entry
-    /// of `messages` in the configuration.
+    /// Converts a message with `content`, and returns the event and its columns as `name: value`.
+    /// `prefix_yaml` is the entry of `messages` in the configuration.
     fn convert(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
         let text = format!("source: {{postgres: {{url: x, messages: [{prefix_yaml}]}}}}");
         // The configuration comes from no file, and refers to no environment variables.
@@ -276,7 +284,8 @@ mod tests {
 
     #[test]
     fn members_become_columns_and_only_strings_are_unescaped() {
-        // The second `id` replaces the first. The payload's spacing, repeated name and numbers would not survive parsing.
+        // The second `id` replaces the first. The payload's spacing, repeated name and numbers
+        // would not survive parsing.
         let content = r#"{"id": "e-1", "aggregatetype": "\u00e4", "n": null, "id": 7,
                           "payload": {"a" : 1.10, "a":1E400}}"#;
         let (event, row) = convert("{prefix: outbox}", content);
@@ -303,7 +312,8 @@ mod tests {
         for content in ["", "[1]", "{\"payload\": 1", "\"payload\""] {
             let (event, row) = convert("{prefix: outbox, columns: {id: key}}", content);
             assert_eq!(event.shape.role(Role::Payload), &RoleSource::Missing);
-            // The ID column, here `key`, still gets a generated UUID. `01` is the start of the commit time in that UUID.
+            // The ID column, here `key`, still gets a generated UUID. `01` is the start of the
+            // commit time in that UUID.
             assert!(row[1].starts_with("key: 01"), "{row:?}");
         }
     }

@@ -1,8 +1,8 @@
-//! Encodes a list of named binary values, such as a row's headers, in one column. The Cassandra source provides such
-//! columns, and routing reads them.
+//! Encodes a list of named binary values, such as a row's headers, in one column. The Cassandra
+//! source provides such columns, and routing reads them.
 //!
-//! The encoding is that of a CQL map: the number of pairs, and then each name and value, prefixed with its length. All
-//! numbers are big-endian `i32`, and a negative length stands for NULL.
+//! The encoding is that of a CQL map: the number of pairs, and then each name and value, prefixed
+//! with its length. All numbers are big-endian `i32`, and a negative length stands for NULL.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use bytes::Buf;
 /// A name and its value, which is `None` for NULL.
 pub type Pair<'a> = (&'a str, Option<&'a [u8]>);
 
-/// Decodes a column into its pairs. Returns `None` if the encoding is invalid, or if a name is NULL or not UTF-8.
+/// Decodes a column into its pairs. Returns `None` if the encoding is invalid, or if a name is NULL
+/// or not UTF-8.
 pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     let mut pairs = Vec::new();
     let pair_count = bytes.try_get_i32().ok()?;
@@ -38,7 +39,8 @@ pub fn encode(pairs: &[Pair<'_>]) -> Vec<u8> {
     bytes
 }
 
-/// Converts encoded pairs into a JSON object, and replaces invalid UTF-8 in the values. An invalid encoding gives `{}`.
+/// Converts encoded pairs into a JSON object, and replaces invalid UTF-8 in the values. An invalid
+/// encoding gives `{}`.
 pub fn to_json(bytes: &[u8]) -> String {
     let pairs = parse(bytes).unwrap_or_default().into_iter();
     let members: BTreeMap<_, _> =
@@ -46,7 +48,8 @@ pub fn to_json(bytes: &[u8]) -> String {
     serde_json::to_string(&members).unwrap_or_default()
 }
 
-/// Removes one name or value from the front of `bytes`. Returns `Some(None)` for NULL, and `None` if `bytes` is too short.
+/// Removes one name or value from the front of `bytes`. Returns `Some(None)` for NULL, and `None`
+/// if `bytes` is too short.
 fn take_length_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(bytes.try_get_i32().ok()?) else { return Some(None) };
     bytes.split_off(..length).map(Some)

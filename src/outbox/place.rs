@@ -1,5 +1,5 @@
-//! Defines the place of an event in its stream, which identifies and orders parked events. Its text format is
-//! `COMMIT_LSN:ORDINAL`, as in `16/B374D848:3`.
+//! Defines the place of an event in its stream, which identifies and orders parked events. Its text
+//! format is `COMMIT_LSN:ORDINAL`, as in `16/B374D848:3`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +12,8 @@ use crate::primitives::lsn::Lsn;
 /// The location of one event. An event in the WAL has the same place however often it is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// The LSN of the commit of the event's transaction. A row that was read from a table has no known commit, so its source
-    /// assigns a substitute that keeps the events in order.
+    /// The LSN of the commit of the event's transaction. A row that was read from a table has no
+    /// known commit, so its source assigns a substitute that keeps the events in order.
     pub commit_lsn: Lsn,
     /// The event's index within its transaction, starting at 0.
     pub ordinal: u32,

@@ -1,4 +1,5 @@
-//! Builds a table's [`Shape`] from its configuration and its columns, by finding the column for each role.
+//! Builds a table's [`Shape`] from its configuration and its columns, by finding the column for
+//! each role.
 
 use bytes::Bytes;
 
@@ -7,12 +8,15 @@ use crate::config::{ColumnConfig, TableConfig, did_you_mean, most_similar};
 use crate::primitives::failure::Failure;
 
 impl Shape {
-    /// Builds the shape of the configured table `config`, whose rows have these `columns` in this order.
+    /// Builds the shape of the configured table `config`, whose rows have these `columns` in this
+    /// order.
     ///
-    /// A role's column is the one that `config` names, or else the one with pgoutbox's or Debezium's default name.
+    /// A role's column is the one that `config` names, or else the one with pgoutbox's or
+    /// Debezium's default name.
     ///
-    /// Fails if there is no column for `id` or `payload`. Other roles may be missing, because a row may have been written
-    /// before their column was added. A route that uses such a role decides whether that is an error.
+    /// Fails if there is no column for `id` or `payload`. Other roles may be missing, because a row
+    /// may have been written before their column was added. A route that uses such a role
+    /// decides whether that is an error.
     pub fn resolve(config: &TableConfig, columns: Vec<Column>) -> Result<Self, Failure> {
         let shape = Self::resolve_lenient(config, columns);
         shape.check_required_roles(config)?;
@@ -32,12 +36,14 @@ impl Shape {
         Ok(())
     }
 
-    /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have columns.
+    /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have
+    /// columns.
     pub fn resolve_lenient(config: &TableConfig, columns: Vec<Column>) -> Self {
         Self::with_bindings(config, columns, ColumnBindings::default())
     }
 
-    /// Builds the shape like [`Shape::resolve_lenient`], for columns that may no longer have their configured names.
+    /// Builds the shape like [`Shape::resolve_lenient`], for columns that may no longer have their
+    /// configured names.
     pub fn with_bindings(
         config: &TableConfig,
         columns: Vec<Column>,
@@ -85,7 +91,8 @@ fn find_role_column(
     }
 }
 
-/// Builds the failure for a table without a column for the required `role`. It suggests a column with a similar name.
+/// Builds the failure for a table without a column for the required `role`. It suggests a column
+/// with a similar name.
 fn missing_column_failure(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
     let TableConfig { schema, table, .. } = config;
     let role = role.name();
@@ -111,7 +118,8 @@ mod tests {
     use crate::outbox::types;
     use crate::primitives::failure::FailureClass;
 
-    /// Returns the configuration of `public.outbox`, in which `columns` maps role names to their settings.
+    /// Returns the configuration of `public.outbox`, in which `columns` maps role names to their
+    /// settings.
     fn table_config(columns: &[(&str, ColumnConfig)]) -> TableConfig {
         TableConfig {
             schema: "public".to_owned(),
@@ -133,7 +141,8 @@ mod tests {
 
     #[test]
     fn default_and_debezium_column_names_need_no_configuration() {
-        // `shape.roles` is in the order ID, aggregate type, aggregate ID, event type, payload. These columns reverse it.
+        // `shape.roles` is in the order ID, aggregate type, aggregate ID, event type, payload.
+        // These columns reverse it.
         let ours = ["payload", "event_type", "aggregate_id", "aggregate_type", "id"];
         let debezium = ["payload", "type", "aggregateid", "aggregatetype", "id"];
         for names in [ours, debezium] {

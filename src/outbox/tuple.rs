@@ -1,6 +1,7 @@
 //! Stores a row's values in one buffer, and reads them without copying.
 //!
-//! The encoding is pgoutput's `TupleData` without the column count. Each value starts with a *kind* byte:
+//! The encoding is pgoutput's `TupleData` without the column count. Each value starts with a *kind*
+//! byte:
 //!
 //! | Kind | Value | Followed by |
 //! |---|---|---|
@@ -11,7 +12,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The kind byte of a value that the relay discarded because of `max_event_size`. pgoutput itself has no such kind.
+/// The kind byte of a value that the relay discarded because of `max_event_size`. pgoutput itself
+/// has no such kind.
 const OMITTED: u8 = b'o';
 
 /// The value of one column.
@@ -26,7 +28,8 @@ pub enum Value<'a> {
     Omitted(u32),
 }
 
-/// The encoded values of one row. The constructors ensure that the encoding is valid, so reading cannot fail.
+/// The encoded values of one row. The constructors ensure that the encoding is valid, so reading
+/// cannot fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tuple {
     bytes: Bytes,
@@ -65,7 +68,8 @@ impl Value<'_> {
 }
 
 impl Tuple {
-    /// Validates that `bytes` hold exactly `column_count` values. They must begin at the first column's kind byte.
+    /// Validates that `bytes` hold exactly `column_count` values. They must begin at the first
+    /// column's kind byte.
     pub fn parse(bytes: Bytes, column_count: usize) -> Result<Self, TupleError> {
         let mut rest: &[u8] = &bytes;
         for column in 0..column_count {
@@ -74,7 +78,8 @@ impl Tuple {
         if rest.is_empty() { Ok(Self { bytes }) } else { Err(TupleError::Trailing(rest.len())) }
     }
 
-    /// Encodes `values` in a new buffer. This is for rows that do not come from a replication stream.
+    /// Encodes `values` in a new buffer. This is for rows that do not come from a replication
+    /// stream.
     pub fn from_values<'a>(values: impl IntoIterator<Item = Value<'a>>) -> Self {
         Self::with_buffer(BytesMut::new(), values)
     }
@@ -90,8 +95,8 @@ impl Tuple {
         Self { bytes: bytes.freeze() }
     }
 
-    /// Copies the row into a buffer of its own. A streamed row is a slice of a larger network buffer, and a mere clone would
-    /// keep all of that buffer alive.
+    /// Copies the row into a buffer of its own. A streamed row is a slice of a larger network
+    /// buffer, and a mere clone would keep all of that buffer alive.
     pub fn deep_copy(&self) -> Self {
         Self { bytes: Bytes::copy_from_slice(&self.bytes) }
     }
@@ -103,8 +108,9 @@ impl Tuple {
 
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
         let mut rest: &[u8] = &self.bytes;
-        // The encoding is valid, so `take_value` fails only at the end of the row, which ends the iteration. It needs the
-        // column index only for that discarded error, so 0 is passed for every column.
+        // The encoding is valid, so `take_value` fails only at the end of the row, which ends the
+        // iteration. It needs the column index only for that discarded error, so 0 is
+        // passed for every column.
         std::iter::from_fn(move || take_value(&mut rest, 0).ok())
     }
 
@@ -113,7 +119,8 @@ impl Tuple {
         self.values().nth(index)
     }
 
-    /// Returns `text` as `Bytes` that share the row's buffer. `text` must be a slice of one of this row's values.
+    /// Returns `text` as `Bytes` that share the row's buffer. `text` must be a slice of one of this
+    /// row's values.
     pub fn slice_ref(&self, text: &[u8]) -> Bytes {
         self.bytes.slice_ref(text)
     }

@@ -1,16 +1,25 @@
-//! Implements the relay's [`Backend`] for PostgreSQL. The supervisor calls it to open each session, and after one fails.
+//! Implements the relay's [`Backend`] for PostgreSQL. The supervisor calls it to open each session,
+//! and after one fails.
 //!
-//! It waits as a standby while another instance is active, chooses between the slot and polling, and explains failures.
+//! It waits as a standby while another instance is active, chooses between the slot and polling,
+//! and explains failures.
 //!
-//! - The *lease* is the expiring claim of an instance that reads the tables, and so does not hold the slot.
-//! - The *epoch* is a number in the stored state that each session raises, to fence off earlier sessions. A session writes the state
-//!   through a `StateOwner`, whose `holder` is its claim to that epoch, and runs the statements on the parked events.
-//! - The *overlap* is the events that were read from the tables, and that the slot may stream again.
-//! - A *setback* is a failure that keeps the relay halted until a session gets past the position where it occurred.
+//! - The *lease* is the expiring claim of an instance that reads the tables, and so does not hold
+//!   the slot.
+//! - The *epoch* is a number in the stored state that each session raises, to fence off earlier
+//!   sessions. A session writes the state through a `StateOwner`, whose `holder` is its claim to
+//!   that epoch, and runs the statements on the parked events.
+//! - The *overlap* is the events that were read from the tables, and that the slot may stream
+//!   again.
+//! - A *setback* is a failure that keeps the relay halted until a session gets past the position
+//!   where it occurred.
 //! - A row is *unsendable* if the walsender fails whenever it tries to send that row.
-//! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only prints the events.
-//! - A *deployment* is the stored description of who runs the relay: a configured relay or a trial, and its sinks.
-//! - A *view* ([`RelayView`]) has the relay's state as it is stored (`stored`), a working copy of it (`state`) and the tables (`catalog`).
+//! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only
+//!   prints the events.
+//! - A *deployment* is the stored description of who runs the relay: a configured relay or a trial,
+//!   and its sinks.
+//! - A *view* ([`RelayView`]) has the relay's state as it is stored (`stored`), a working copy of
+//!   it (`state`) and the tables (`catalog`).
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -83,9 +92,11 @@ pub struct Postgres {
     pub instances: InstanceFollower,
     /// Lets the monitor wake the resend worker of the current session.
     pub resend_signal: ResendSignal,
-    /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
+    /// How the previous session failed. If this is `None`, the next stream starts at the slot's
+    /// position.
     failed_session: Option<FailedSession>,
-    /// The last session whose failure was not transient. It is kept until a stream gets past that failure.
+    /// The last session whose failure was not transient. It is kept until a stream gets past that
+    /// failure.
     setback: Option<FailedSession>,
     /// What this instance has observed of the slot's holder while waiting for it.
     standby: Standby,
@@ -93,14 +104,16 @@ pub struct Postgres {
     stall_timer: StallTimer,
     /// Identifies the events that were read from the tables, and that the slot may stream again.
     overlap: Overlap,
-    /// Decides whether a session writes receipts, and keeps those that a failed session has not stored (`unrecorded`).
+    /// Decides whether a session writes receipts, and keeps those that a failed session has not
+    /// stored (`unrecorded`).
     receipts: SessionReceipts,
 }
 
 impl Backend for Postgres {
     type Source = PostgresSource;
 
-    /// Returns the name of the permanent replication slot, or `None` if the relay polls or uses a temporary slot.
+    /// Returns the name of the permanent replication slot, or `None` if the relay polls or uses a
+    /// temporary slot.
     fn cursor_name(&self) -> Option<String> {
         if self.source.mode == SourceMode::Wal { self.source.slot.clone() } else { None }
     }
@@ -131,7 +144,8 @@ impl Backend for Postgres {
         let warnings = report
             .warnings()
             .map(|finding| Notice::Warning { message: text(finding), fix: finding.fix.clone() });
-        // A restriction is a deliberate row filter or column list, so it is reported without a warning.
+        // A restriction is a deliberate row filter or column list, so it is reported without a
+        // warning.
         let restrictions = report.restrictions.iter().map(|finding| Notice::Info(text(finding)));
         Ok(warnings.chain(restrictions).collect())
     }
@@ -160,13 +174,15 @@ impl Backend for Postgres {
             return open_preview(context, start).await;
         }
 
-        // The supervisor knows a setback as a *recurring failure*, and forgets it once a session has read past its position.
+        // The supervisor knows a setback as a *recurring failure*, and forgets it once a session
+        // has read past its position.
         if !context.has_recurring_failure {
             self.setback = None;
         }
         let mut report = self.wait_until_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
-        // This is a notice about the existing rows that the session will not send, if there are any.
+        // This is a notice about the existing rows that the session will not send, if there are
+        // any.
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
 
         let action = match &mut report.view {
@@ -176,7 +192,8 @@ impl Backend for Postgres {
         };
         let opened = match action {
             SessionAction::Poll | SessionAction::Backfill => {
-                // Warn if a failover has lost transactions that the previous session had read. The call looks up the primary itself.
+                // Warn if a failover has lost transactions that the previous session had read. The
+                // call looks up the primary itself.
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.start_polling(context, action).await?
@@ -200,7 +217,8 @@ impl Backend for Postgres {
         Ok(opened)
     }
 
-    /// Closes the source of a failed session, and remembers how it ended. Returns the failure to report, and the setback if it is one.
+    /// Closes the source of a failed session, and remembers how it ended. Returns the failure to
+    /// report, and the setback if it is one.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -210,7 +228,8 @@ impl Backend for Postgres {
     ) -> (Failure, Option<RecurringFailure>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
-        // Closing the source returns how far it had read, and the commit LSN of the unsendable row, if one has ended the session.
+        // Closing the source returns how far it had read, and the commit LSN of the unsendable row,
+        // if one has ended the session.
         let source_state = source.abandon().await;
         let mut failed = FailedSession {
             failure: Box::pin(self.transient_if_slot_recovers(config, failure)).await,
@@ -240,8 +259,9 @@ impl Backend for Postgres {
         }
         let setback = if is_permanent {
             self.setback = Some(failed.clone());
-            // A position is an LSN and an ordinal, which numbers the polled rows that share that LSN. The setback gets the highest
-            // ordinal, so that only a session that reaches a later LSN counts as having got past it.
+            // A position is an LSN and an ordinal, which numbers the polled rows that share that
+            // LSN. The setback gets the highest ordinal, so that only a session that
+            // reaches a later LSN counts as having got past it.
             let last_received_lsn = failed.source_state.received;
             Some(RecurringFailure {
                 failure: failed.failure.clone(),
@@ -286,9 +306,9 @@ impl Postgres {
         }
     }
 
-    /// Waits until no other process holds the lease or the slot, and returns the preflight report that shows this. It also
-    /// waits for the handover to a new shard, yields to a better instance, and recovers an
-    /// invalidated slot if the configuration asks for that.
+    /// Waits until no other process holds the lease or the slot, and returns the preflight report
+    /// that shows this. It also waits for the handover to a new shard, yields to a better
+    /// instance, and recovers an invalidated slot if the configuration asks for that.
     async fn wait_until_free(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -298,7 +318,8 @@ impl Postgres {
             let report = require_preflight(context.config, &self.settings).await?;
             self.follow_instances_if_stored(&report);
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
-            // With `RunFromTables`, the next session reads the tables directly, so it does not matter who holds the slot.
+            // With `RunFromTables`, the next session reads the tables directly, so it does not
+            // matter who holds the slot.
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
             let is_slot_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
             let is_in_use = report.lease_holder.is_some() || (needs_slot && is_slot_held);
@@ -316,7 +337,8 @@ impl Postgres {
             } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if is_in_use {
-                // Only this instance knows how far it had read, so it must check for transactions lost in a failover before it stands by.
+                // Only this instance knows how far it had read, so it must check for transactions
+                // lost in a failover before it stands by.
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
@@ -327,7 +349,8 @@ impl Postgres {
             } else if report.recovers_slot {
                 self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
                 let session = client::connect(&self.settings, "pgoutbox check").await?;
-                // The result is `false` if another instance has already begun the recovery, or if the slot was dropped meanwhile.
+                // The result is `false` if another instance has already begun the recovery, or if
+                // the slot was dropped meanwhile.
                 if Box::pin(recovery::recover(&session, &context.config.source, slot)).await? {
                     let message = "recovering the invalidated slot; rows that were deleted before delivery are lost";
                     warn!(slot, "{message}");
@@ -339,8 +362,9 @@ impl Postgres {
         }
     }
 
-    /// Fails if this process is a printing trial and the stored state belongs to another deployment. If the state belongs
-    /// to a printing trial and this process delivers to a broker, it takes the state over and continues at the trial's position.
+    /// Fails if this process is a printing trial and the stored state belongs to another
+    /// deployment. If the state belongs to a printing trial and this process delivers to a
+    /// broker, it takes the state over and continues at the trial's position.
     ///
     /// Call this before standing by. A printing trial must not become the standby of a relay that
     /// delivers, and such a relay must not wait for a printing trial.
@@ -357,8 +381,9 @@ impl Postgres {
         Ok(())
     }
 
-    /// Makes `failure` transient if it comes from a lost slot that `on_slot_lost: recover` will replace, or that another
-    /// instance is already replacing. The failure would otherwise halt the relay. Any other failure is returned unchanged.
+    /// Makes `failure` transient if it comes from a lost slot that `on_slot_lost: recover` will
+    /// replace, or that another instance is already replacing. The failure would otherwise halt
+    /// the relay. Any other failure is returned unchanged.
     async fn transient_if_slot_recovers(
         &self,
         config: &Config<PostgresConfig>,
@@ -369,7 +394,8 @@ impl Postgres {
             SqlState::UNDEFINED_FILE,
             SqlState::UNDEFINED_OBJECT,
         ]);
-        // `RunFromTables` means that the recovery has already begun: the tables are read until a new slot exists.
+        // `RunFromTables` means that the recovery has already begun: the tables are read until a
+        // new slot exists.
         let recovers = |report: Preflight| {
             report.recovers_slot || matches!(report.decision, Some(Decision::RunFromTables))
         };
@@ -383,8 +409,9 @@ impl Postgres {
         failure
     }
 
-    /// Records in the stored state that a slot which the server cannot decode any further is abandoned, if `pgoutbox recover`
-    /// has permitted that. Returns whether it did, in which case the next session replaces the slot.
+    /// Records in the stored state that a slot which the server cannot decode any further is
+    /// abandoned, if `pgoutbox recover` has permitted that. Returns whether it did, in which
+    /// case the next session replaces the slot.
     async fn abandon_slot_if_permitted(
         &self,
         config: &Config<PostgresConfig>,
@@ -404,12 +431,15 @@ impl Postgres {
         let last_event_lsn = failed.source_state.last_event_end;
         let failed_at =
             failed.source_state.unsendable.unwrap_or(last_received_lsn.max(settled_lsn));
-        // Events that were read before the failure may exist only in the slot, so they should be settled before it is given up. If a
-        // setback is already recorded, an earlier session has had its chance to settle them, and the replacement waits no longer.
+        // Events that were read before the failure may exist only in the slot, so they should be
+        // settled before it is given up. If a setback is already recorded, an earlier
+        // session has had its chance to settle them, and the replacement waits no longer.
         let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
-        // A state that was restored from a dump is not trusted, and a different epoch means that another session has taken over.
+        // A state that was restored from a dump is not trusted, and a different epoch means that
+        // another session has taken over.
         let still_owns_state = stored.is_trusted && stored.row.epoch == epoch;
-        // `pgoutbox recover` permits the replacement for failures before the position `replace_before`.
+        // `pgoutbox recover` permits the replacement for failures before the position
+        // `replace_before`.
         let is_permitted = failed_at < state.checkpoint.replace_before;
         if !(is_drained && still_owns_state && is_permitted) {
             return Ok(false);
@@ -423,11 +453,13 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Loads the pauses and the parked events, and starts the store and resend workers. `position` is where the source begins. `start` is passed on
-    /// to the core, and has what carries over from earlier sessions, such as the tables whose parked events must not be retried yet.
+    /// Loads the pauses and the parked events, and starts the store and resend workers. `position`
+    /// is where the source begins. `start` is passed on to the core, and has what carries over
+    /// from earlier sessions, such as the tables whose parked events must not be retried yet.
     ///
-    /// Returns a description of what is already parked, the handle of the store worker, and that of the resend worker. Both handles are
-    /// always `Some`, and are optional only to match the fields of [`Stream`].
+    /// Returns a description of what is already parked, the handle of the store worker, and that of
+    /// the resend worker. Both handles are always `Some`, and are optional only to match the
+    /// fields of [`Stream`].
     async fn open_store(
         &self,
         config: &Config<PostgresConfig>,
@@ -464,8 +496,9 @@ impl Postgres {
         Ok((Storage::Ready(content), Some(store), Some(resender)))
     }
 
-    /// Returns the best explanation of a session's failure. For an unsendable row or a missing publication, the server's
-    /// message says little, so this queries the catalog and the tables. If those queries fail, the original failure stands.
+    /// Returns the best explanation of a session's failure. For an unsendable row or a missing
+    /// publication, the server's message says little, so this queries the catalog and the
+    /// tables. If those queries fail, the original failure stands.
     async fn explain(
         &self,
         config: &Config<PostgresConfig>,
@@ -521,7 +554,8 @@ async fn require_preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<Preflight, Failure> {
-    // With the purpose `Start`, a missing column is a warning and not an error, because the slot may still hold older rows that have it.
+    // With the purpose `Start`, a missing column is a warning and not an error, because the slot
+    // may still hold older rows that have it.
     let (report, _session) = preflight(config, settings, PreflightPurpose::Start).await?;
     match report.first_error() {
         Some(failure) => Err(failure),

@@ -1,5 +1,5 @@
-//! Connects to PostgreSQL for the rest of the backend. It covers connection settings, TLS, SQL sessions and the
-//! classification of errors.
+//! Connects to PostgreSQL for the rest of the backend. It covers connection settings, TLS, SQL
+//! sessions and the classification of errors.
 //!
 //! Replication connections have their own protocol implementation, but use the same [`Settings`],
 //! TLS setup and SQLSTATE classification. The two kinds of connection therefore always agree on the

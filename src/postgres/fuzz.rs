@@ -1,6 +1,8 @@
-//! Provides the fuzz targets for pgoutput decoding and for route templates, which `fuzz/` and `tests/fuzz.rs` run.
+//! Provides the fuzz targets for pgoutput decoding and for route templates, which `fuzz/` and
+//! `tests/fuzz.rs` run.
 //!
-//! For any input, an event must either be rejected or be routed to a valid message. A panic means a defect.
+//! For any input, an event must either be rejected or be routed to a valid message. A panic means a
+//! defect.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -17,9 +19,11 @@ use crate::outbox::{
 use crate::postgres::replication::pgoutput::{Message, Streamed};
 use crate::routing::{ContentKind, Destination, Routed, RoutedEvent, Router};
 
-/// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything after the type byte.
+/// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything
+/// after the type byte.
 const FRAME_HEADER_BYTES: usize = 5;
-/// The offset of the pgoutput message in a frame, which follows the headers of CopyData (5 bytes) and XLogData (25 bytes).
+/// The offset of the pgoutput message in a frame, which follows the headers of CopyData (5 bytes)
+/// and XLogData (25 bytes).
 const MESSAGE_OFFSET: usize = 30;
 
 static CONFIG: LazyLock<Config> = LazyLock::new(|| {
@@ -31,7 +35,8 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
 pub fn pgoutput(bytes: &[u8]) {
     let config = &*CONFIG;
     let mut router = Router::new(config);
-    // This turns messages from `pg_logical_emit_message` into events, if they have the prefix that `CONFIG` names.
+    // This turns messages from `pg_logical_emit_message` into events, if they have the prefix that
+    // `CONFIG` names.
     let mut logical = LogicalMessages::new(config.source.postgres().map_or(&[], |it| &it.messages));
     let mut relations = HashMap::new();
     let mut transaction = Transaction::default();
@@ -43,7 +48,8 @@ pub fn pgoutput(bytes: &[u8]) {
             if is_in_block { Message::decode_in_block(message) } else { Message::decode(message) };
         let event = match message {
             Ok(Message::Streamed(streamed)) => {
-                // `Content` stands for any message inside a block, so the block stays open after it.
+                // `Content` stands for any message inside a block, so the block stays open after
+                // it.
                 is_in_block = matches!(streamed, Streamed::Start { .. } | Streamed::Content);
                 None
             }
@@ -52,7 +58,8 @@ pub fn pgoutput(bytes: &[u8]) {
                 None
             }
             Ok(Message::Relation(relation)) => {
-                // The lenient form returns a shape even if the relation lacks the columns of an outbox.
+                // The lenient form returns a shape even if the relation lacks the columns of an
+                // outbox.
                 let shape = Shape::resolve_lenient(&TableConfig::default(), relation.columns);
                 relations.insert(relation.id, Arc::new(shape));
                 None
@@ -77,8 +84,8 @@ pub fn pgoutput(bytes: &[u8]) {
     }
 }
 
-/// Extracts the pgoutput messages from CopyData frames. The last frame may be truncated, and a frame with an impossibly
-/// small length is treated as empty.
+/// Extracts the pgoutput messages from CopyData frames. The last frame may be truncated, and a
+/// frame with an impossibly small length is treated as empty.
 fn messages(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
     let mut rest = Bytes::copy_from_slice(bytes);
     std::iter::from_fn(move || {
@@ -91,8 +98,9 @@ fn messages(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// Uses a template as a route's topic, key, header and value, and checks that any JSON output is valid. The first line
-/// of `bytes` is the template, and the rest is the value of every column of the event.
+/// Uses a template as a route's topic, key, header and value, and checks that any JSON output is
+/// valid. The first line of `bytes` is the template, and the rest is the value of every column of
+/// the event.
 pub fn template(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let (template, value) = text.split_once('\n').unwrap_or((text, ""));
@@ -119,8 +127,8 @@ pub fn template(bytes: &[u8]) {
     }
 }
 
-/// Routes an event, and returns it if it is deliverable. Panics on an invalid topic name, which a broker would reject
-/// forever.
+/// Routes an event, and returns it if it is deliverable. Panics on an invalid topic name, which a
+/// broker would reject forever.
 fn route_and_check(
     router: &mut Router,
     event: OutboxEvent,

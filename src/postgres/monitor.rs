@@ -1,18 +1,19 @@
-//! Monitors the relay's slot on an SQL connection of its own. It reports the lag, and forecasts when the slot will be
-//! invalidated, the WAL volume will be full, or parking will reach its limit.
+//! Monitors the relay's slot on an SQL connection of its own. It reports the lag, and forecasts
+//! when the slot will be invalidated, the WAL volume will be full, or parking will reach its limit.
 //!
-//! At each interval, one statement takes a *sample* of the server. The `watcher` module compares it with earlier samples
-//! and builds a report, which a watch channel passes to the status, metrics and alerts. New dangers are also logged. A
-//! polling relay has no slot, so the monitor counts its unprocessed rows instead.
-//! A *danger* is a harmful condition of the slot or the server, with its fix.
+//! At each interval, one statement takes a *sample* of the server. The `watcher` module compares it
+//! with earlier samples and builds a report, which a watch channel passes to the status, metrics
+//! and alerts. New dangers are also logged. A polling relay has no slot, so the monitor counts its
+//! unprocessed rows instead. A *danger* is a harmful condition of the slot or the server, with its
+//! fix.
 //!
-//! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
-//! relay that stands by, is halted or cannot start. Before each sample, it also rereads the pauses of the sinks.
-//! If a sample finds an open resend, the monitor wakes the resend worker. Between samples, it
-//! lends its connection to the [`InstanceFollower`].
+//! The monitor lives as long as the process, and does not depend on a running session. It therefore
+//! also reports on a relay that stands by, is halted or cannot start. Before each sample, it also
+//! rereads the pauses of the sinks. If a sample finds an open resend, the monitor wakes the resend
+//! worker. Between samples, it lends its connection to the [`InstanceFollower`].
 //!
-//! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond which
-//! the relay then parks the waiting events, which *releases* its slot to advance.
+//! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond
+//! which the relay then parks the waiting events, which *releases* its slot to advance.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -125,8 +126,9 @@ impl SlotMonitor {
         Self { reports, targets }
     }
 
-    /// Switches to the relay that replaces the current one after a reload. The reports continue on the same channel. Earlier
-    /// samples are kept if they are comparable, so that the lag and the forecasts continue too.
+    /// Switches to the relay that replaces the current one after a reload. The reports continue on
+    /// the same channel. Earlier samples are kept if they are comparable, so that the lag and
+    /// the forecasts continue too.
     pub fn switch_to(&self, target: MonitorTarget) {
         self.targets.send_replace(target);
     }
@@ -160,7 +162,8 @@ impl MonitorTarget {
         }
     }
 
-    /// Returns whether samples that were taken for `before` can be compared with those taken for `self`.
+    /// Returns whether samples that were taken for `before` can be compared with those taken for
+    /// `self`.
     fn is_comparable_with(&self, before: &Self) -> bool {
         let watched = |target: &Self| {
             (target.settings.host.clone(), target.settings.port, target.config.source.slot.clone())
@@ -170,8 +173,9 @@ impl MonitorTarget {
     }
 }
 
-/// Waits until the relay has left `state`, but at least for `MIN_RESAMPLE_DELAY`. A new sample is then needed, because
-/// the old one, which may show a slot without a reader, would contradict the new state.
+/// Waits until the relay has left `state`, but at least for `MIN_RESAMPLE_DELAY`. A new sample is
+/// then needed, because the old one, which may show a slot without a reader, would contradict the
+/// new state.
 async fn until_state_changes(relay: &mut Receiver<RelayStatus>, state: &str) {
     sleep(MIN_RESAMPLE_DELAY).await;
     if relay.wait_for(|status| status.state.name() != state).await.is_err() {
@@ -180,8 +184,8 @@ async fn until_state_changes(relay: &mut Receiver<RelayStatus>, state: &str) {
     }
 }
 
-/// Waits until the relay has applied a pause or a resume, but at least for `MIN_RESAMPLE_DELAY`. A command is then waiting for
-/// the acknowledgement, which is stored before the next sample.
+/// Waits until the relay has applied a pause or a resume, but at least for `MIN_RESAMPLE_DELAY`. A
+/// command is then waiting for the acknowledgement, which is stored before the next sample.
 async fn until_pauses_applied(drained_revision: &mut Receiver<Option<u64>>) {
     sleep(MIN_RESAMPLE_DELAY).await;
     while drained_revision.changed().await.is_ok() {
@@ -205,7 +209,8 @@ struct Monitor {
     /// The origin of the times that are passed to the watcher.
     began: Instant,
     standbys_checked_at: Option<Instant>,
-    /// Limits how often the monitor logs that the server may treat the relay as a synchronous standby.
+    /// Limits how often the monitor logs that the server may treat the relay as a synchronous
+    /// standby.
     synchronous_log_limit: LogLimit,
     /// Limits how often the monitor logs a dangerous `wal_status` of the slot.
     wal_status_log_limit: LogLimit,
@@ -253,21 +258,23 @@ impl Monitor {
 
     /// Takes samples forever, with backoff after each failure.
     async fn sample_forever(&mut self, target: &MonitorTarget) {
-        // A *preview* is a trial that polls with read-only queries, and keeps its position only in memory.
+        // A *preview* is a trial that polls with read-only queries, and keeps its position only in
+        // memory.
         if target.config.source.is_preview() {
             return self.report_no_backlog(target).await;
         }
 
-        // This connection's `application_name` differs from that of the replication connection, by which relays recognize
-        // each other.
+        // This connection's `application_name` differs from that of the replication connection, by
+        // which relays recognize each other.
         let mut connection = Connector::new(&target.config, &target.settings).session("monitor");
         let mut failures = 0;
         loop {
             let Err(failure) =
                 self.sample_until_failure(target, &mut connection, &mut failures).await;
             if failure.error_code().is_some() {
-                // An error code shows that the server still answers on this connection. It might refuse a new one, so this connection
-                // is kept until its replacement is open.
+                // An error code shows that the server still answers on this connection. It might
+                // refuse a new one, so this connection is kept until its
+                // replacement is open.
                 connection.renew_soon();
             } else {
                 connection.close();
@@ -291,8 +298,8 @@ impl Monitor {
         }
     }
 
-    /// Takes a sample at every interval. A slot is also sampled when the relay's state changes or the connection is renewed.
-    /// Each success resets `failures`.
+    /// Takes a sample at every interval. A slot is also sampled when the relay's state changes or
+    /// the connection is renewed. Each success resets `failures`.
     async fn sample_until_failure(
         &mut self,
         target: &MonitorTarget,
@@ -336,7 +343,8 @@ impl Monitor {
             sampled?;
             *failures = 0;
 
-            // A failed renewal affects every connection of the relay alike, so only the monitor reports it.
+            // A failed renewal affects every connection of the relay alike, so only the monitor
+            // reports it.
             if let Some(failure) = connection.renewal_failure()
                 && warned_generation != Some(generation)
             {
@@ -364,7 +372,8 @@ impl Monitor {
         }
     }
 
-    /// Reports an empty backlog forever. This is for a preview, which has neither a slot nor a stored position to query.
+    /// Reports an empty backlog forever. This is for a preview, which has neither a slot nor a
+    /// stored position to query.
     async fn report_no_backlog(&self, target: &MonitorTarget) {
         loop {
             let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
@@ -438,22 +447,26 @@ impl Monitor {
         sampler: &SlotSampler,
     ) -> Result<SlotReport, Failure> {
         let relay = target.relay.borrow().clone();
-        // A relay that starts with a backfill creates its slot only when that backfill ends. If the slot were sampled before the tables,
-        // the backfill could end in between, and the report would show neither a slot nor a backfill.
+        // A relay that starts with a backfill creates its slot only when that backfill ends. If the
+        // slot were sampled before the tables, the backfill could end in between, and the
+        // report would show neither a slot nor a backfill.
         let tables = self.tables.sample(session, &target.config, &target.settings.user).await;
         let mut sample =
             sampler.sample(session, relay.slot.as_deref(), target.config.monitor.all_slots).await?;
 
         sample.report.backfill = self.tables.backfill;
-        // The WAL budget is the lag beyond which the relay parks waiting events. It can depend on the server's limit for slots.
+        // The WAL budget is the lag beyond which the relay parks waiting events. It can depend on
+        // the server's limit for slots.
         sample.wal_budget =
             self.tables.budget.and_then(|it| it.bytes(sample.report.max_slot_wal_keep_size));
-        // Record whether the oldest of the server's other slots belongs to a shard of this relay's own set.
+        // Record whether the oldest of the server's other slots belongs to a shard of this relay's
+        // own set.
         sample.is_other_slot_a_shard = sample
             .oldest_other_slot
             .as_ref()
             .is_some_and(|(name, _)| target.config.source.sharding.has_slot(name));
-        // The server treats the relay as a synchronous standby if `synchronous_standby_names` matches this name.
+        // The server treats the relay as a synchronous standby if `synchronous_standby_names`
+        // matches this name.
         let application_name = format!("pgoutbox:{}", target.config.name);
         sample.report.is_synchronous =
             matching_standby_name(&sample.standby_names, &application_name).is_some();
@@ -464,8 +477,9 @@ impl Monitor {
             sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
 
-        // `record_sample` returns a WAL position if the watcher needs a listing of `pg_wal`. The lister then measures that directory's
-        // size, and the age of the segment with that position, from which the watcher learns how old the unconfirmed WAL is.
+        // `record_sample` returns a WAL position if the watcher needs a listing of `pg_wal`. The
+        // lister then measures that directory's size, and the age of the segment with that
+        // position, from which the watcher learns how old the unconfirmed WAL is.
         let now = self.began.elapsed();
         let mut disk = DiskSample::default();
         let mut listing_failure = None;
@@ -484,7 +498,8 @@ impl Monitor {
         }
         Box::pin(idle::keep_slot(session, &mut report)).await?;
 
-        // A failed query on the tables does not fail the report, because the slot's metrics matter most at such times.
+        // A failed query on the tables does not fail the report, because the slot's metrics matter
+        // most at such times.
         match tables {
             Ok((gaps, _)) => report.gaps = gaps,
             Err(failure) => {
@@ -507,8 +522,9 @@ impl Monitor {
         Ok(report)
     }
 
-    /// Returns the state of `slot` on the other configured servers. Without a permanent slot, it only looks for other
-    /// primaries. Each check needs a login to each server, so its result is reused for several intervals.
+    /// Returns the state of `slot` on the other configured servers. Without a permanent slot, it
+    /// only looks for other primaries. Each check needs a login to each server, so its result
+    /// is reused for several intervals.
     async fn check_standbys(
         &mut self,
         target: &MonitorTarget,
@@ -526,8 +542,9 @@ impl Monitor {
         let Some(slot) = permanent_slot else {
             return standbys::other_primaries(session, &target.settings).await.unwrap_or_default();
         };
-        // The check can also drop a standby server's stale copy of the slot. That is safe only if the primary's slot is usable, which
-        // this instance knows only while it streams from that slot.
+        // The check can also drop a standby server's stale copy of the slot. That is safe only if
+        // the primary's slot is usable, which this instance knows only while it streams
+        // from that slot.
         let drops_stale_copies = slot.active && target.relay.borrow().state == State::Streaming;
         standbys::check_slot_copies(session, &target.settings, &slot.name, drops_stale_copies)
             .await
@@ -542,7 +559,8 @@ impl Monitor {
             seconds_to_exhaustion = report.seconds_to_exhaustion,
             "sampled slot status"
         );
-        // The danger of unlimited WAL retention is not logged here, because the checks at startup have already reported it.
+        // The danger of unlimited WAL retention is not logged here, because the checks at startup
+        // have already reported it.
         let synchronous_danger = report.synchronous_standby_danger();
         let wal_status_danger = report.wal_status_danger();
         let before = self.reports.send_replace(report);
@@ -581,8 +599,8 @@ async fn read_shard_statuses(
     Ok(Members::read(session, set).await?.status())
 }
 
-/// Returns the current danger if it must be logged. A danger that appears is subject to the rate limit. One that replaces
-/// another is always logged, because `wal_status` may have become worse.
+/// Returns the current danger if it must be logged. A danger that appears is subject to the rate
+/// limit. One that replaces another is always logged, because `wal_status` may have become worse.
 fn danger_to_log(
     before: Option<Danger>,
     current: Option<Danger>,
@@ -621,7 +639,8 @@ async fn renew_until_tick(
 mod tests {
     use super::*;
 
-    /// Samples these values of `wal_status` five seconds apart, and returns how many of them are logged.
+    /// Samples these values of `wal_status` five seconds apart, and returns how many of them are
+    /// logged.
     async fn logged<'a>(statuses: impl IntoIterator<Item = &'a str>) -> usize {
         let mut limit = LogLimit::new(DANGER_LOG_INTERVAL);
         let mut before = None;

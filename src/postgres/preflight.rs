@@ -1,6 +1,8 @@
-//! Checks PostgreSQL before a relay starts: the server, the tables, the publication, the slot and the stored state.
+//! Checks PostgreSQL before a relay starts: the server, the tables, the publication, the slot and
+//! the stored state.
 //!
-//! `run` does not start while a finding is an error. `check` reports the same findings, and adds further checks.
+//! `run` does not start while a finding is an error. `check` reports the same findings, and adds
+//! further checks.
 //!
 //! A relay that switches to polling must first *drain* its slot: deliver the events that the slot
 //! still holds.
@@ -55,7 +57,8 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
-/// The subject of the findings about renamed and removed columns. An error with this subject reports a hold.
+/// The subject of the findings about renamed and removed columns. An error with this subject
+/// reports a hold.
 const COLUMNS_SUBJECT: &str = "columns";
 
 /// The configuration, connection settings and SQL session that every check uses.
@@ -73,7 +76,8 @@ impl Context<'_> {
         self.catalog_cache.read(self.session, &self.config.source, /* known */ Vec::new()).await
     }
 
-    /// Reads the relay's stored state with its tables and its slot. Returns `None` if it has no stored state.
+    /// Reads the relay's stored state with its tables and its slot. Returns `None` if it has no
+    /// stored state.
     pub async fn view(&self) -> Result<Option<RelayView>, Failure> {
         RelayView::read_with(self.session, &self.config.source, self.catalog_cache).await
     }
@@ -84,26 +88,30 @@ impl Context<'_> {
 pub struct Preflight {
     /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
-    /// The columns that the publication must include for each table. The map may be incomplete if `findings` contains an error.
+    /// The columns that the publication must include for each table. The map may be incomplete if
+    /// `findings` contains an error.
     pub required_columns: HashMap<TableName, Vec<String>>,
     /// How well the publication covers the tables. `None` if that was not checked.
     pub coverage: Option<Coverage>,
-    /// The findings that describe a deliberate row filter or column list. They are also in `findings`.
+    /// The findings that describe a deliberate row filter or column list. They are also in
+    /// `findings`.
     pub restrictions: Vec<Finding>,
     /// The slot, if one is configured and exists.
     pub slot: Option<SlotInfo>,
     /// Whether an interrupted `init` has created the slot, and has not stored the relay's state.
     pub is_slot_left_by_init: bool,
-    /// The relay's stored state with the descriptions of its tables. `None` if there is no readable state.
+    /// The relay's stored state with the descriptions of its tables. `None` if there is no
+    /// readable state.
     pub view: Option<RelayView>,
     /// The shards of the relay's set.
     pub members: Members,
-    /// Whether the configured shard may not run, because its membership in the set could not be verified or `reshard` has not started it.
+    /// Whether the configured shard may not run, because its membership in the set could not be
+    /// verified or `reshard` has not started it.
     pub is_outside_set: bool,
     /// The other instance that currently holds the lease for polling the tables, if any.
     pub lease_holder: Option<String>,
-    /// Whether and how the relay can start, given its slot and stored state. `None` if no slot is configured, or they
-    /// could not be read.
+    /// Whether and how the relay can start, given its slot and stored state. `None` if no slot is
+    /// configured, or they could not be read.
     pub decision: Option<Decision>,
     /// Whether the slot is invalidated and the relay will replace it (`on_slot_lost: recover`).
     pub recovers_slot: bool,
@@ -117,7 +125,8 @@ impl Preflight {
         self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::to_failure)
     }
 
-    /// Loads the stored pauses on the checks' `session`, so that a paused sink needs no broker to start. Fails with the first error.
+    /// Loads the stored pauses on the checks' `session`, so that a paused sink needs no broker to
+    /// start. Fails with the first error.
     pub async fn load_pauses_and_verify(
         &self,
         session: Option<&SqlSession>,
@@ -141,7 +150,8 @@ impl Preflight {
         self.members.get(source.sharding.own_shard).is_some_and(Member::is_pending)
     }
 
-    /// Returns the relay's view if it is configured to poll, but must first stream the events that its slot still holds.
+    /// Returns the relay's view if it is configured to poll, but must first stream the events that
+    /// its slot still holds.
     pub fn pending_drain(&self, source: &PostgresConfig) -> Option<&RelayView> {
         self.view.as_ref().filter(|view| {
             source.mode == SourceMode::Table
@@ -155,7 +165,8 @@ impl Preflight {
         self.findings.iter().filter(|finding| finding.severity == Level::Warning)
     }
 
-    /// Runs the checks for the configured mode. Stops early if a result makes the remaining checks meaningless.
+    /// Runs the checks for the configured mode. Stops early if a result makes the remaining checks
+    /// meaningless.
     async fn run_checks(
         &mut self,
         context: &Context<'_>,
@@ -204,7 +215,8 @@ impl Preflight {
         self.check_stored_state(context, purpose).await
     }
 
-    /// Reports the configured columns that a migration has renamed or removed, and payload columns that refer to large objects.
+    /// Reports the configured columns that a migration has renamed or removed, and payload columns
+    /// that refer to large objects.
     async fn check_columns(
         &mut self,
         context: &Context<'_>,
@@ -227,7 +239,8 @@ impl Preflight {
             if let Some(hold) = &table.shape.bindings.hold {
                 self.findings.push(finding(&hold.to_failure(), severity_of_hold));
             } else if table.is_named || !has_warned_of_pattern {
-                // A migration renames the column in every tenant's table, so one of them serves as an example.
+                // A migration renames the column in every tenant's table, so one of them serves as
+                // an example.
                 for warning in table.resolver.outdated_names() {
                     self.findings.push(finding(&warning, Level::Warning));
                     has_warned_of_pattern = has_warned_of_pattern || !table.is_named;
@@ -239,8 +252,9 @@ impl Preflight {
 
     /// Records which other instance holds the polling lease, and reports the gaps.
     ///
-    /// It does nothing in two cases. A state that was restored from a dump is not *trusted* to say which rows are processed. A state in
-    /// the oldest format (`V0`) records only that the slot existed.
+    /// It does nothing in two cases. A state that was restored from a dump is not *trusted* to say
+    /// which rows are processed. A state in the oldest format (`V0`) records only that the slot
+    /// existed.
     async fn check_stored_state(
         &mut self,
         context: &Context<'_>,
@@ -256,7 +270,8 @@ impl Preflight {
             return Ok(());
         }
         self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
-        // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay leaves that to its monitor.
+        // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay
+        // leaves that to its monitor.
         if purpose == PreflightPurpose::Validate {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
             self.findings
@@ -269,8 +284,8 @@ impl Preflight {
     }
 }
 
-/// Runs all checks on a new SQL session. Returns their results, and the session for further checks unless connecting
-/// failed. Every failure is reported as a finding.
+/// Runs all checks on a new SQL session. Returns their results, and the session for further checks
+/// unless connecting failed. Every failure is reported as a finding.
 pub async fn preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -278,7 +293,8 @@ pub async fn preflight(
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {
     let router = Router::new(config);
     let mut preflight = Preflight::default();
-    // A running relay is recognized by the `application_name` `pgoutbox:NAME`, so this connection uses a name of another form.
+    // A running relay is recognized by the `application_name` `pgoutbox:NAME`, so this connection
+    // uses a name of another form.
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {
             let catalog_cache = CatalogCache::default();
@@ -302,7 +318,8 @@ pub async fn preflight(
     Ok((preflight, session))
 }
 
-/// Fails unless a relay with this configuration could start once the running relay has stopped. Also loads its `pauses`.
+/// Fails unless a relay with this configuration could start once the running relay has stopped.
+/// Also loads its `pauses`.
 pub async fn check_reload(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -313,7 +330,8 @@ pub async fn check_reload(
     if let Some(session) = &session {
         let context = Context { config, settings, session, catalog_cache: &report.catalog_cache };
         if config.source.mode == SourceMode::Wal {
-            // The running relay frees its walsender, even if it streams from a temporary slot or from another one than `config` names.
+            // The running relay frees its walsender, even if it streams from a temporary slot or
+            // from another one than `config` names.
             if login::Walsenders::read(&context).await?.is_one_held_by_relay {
                 report.findings.retain(|finding| finding.subject != "`max_wal_senders`");
             }
@@ -327,8 +345,8 @@ pub async fn check_reload(
     report.load_pauses_and_verify(session.as_ref(), pauses).await
 }
 
-/// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a finding with a
-/// `remedy`, the structured form of a fix, can be rewritten.
+/// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a
+/// finding with a `remedy`, the structured form of a fix, can be rewritten.
 pub async fn adapt_fixes_to_provider(findings: &mut [Finding], session: &SqlSession) {
     if findings.iter().all(|it| it.remedy.is_none()) {
         return;

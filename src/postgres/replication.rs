@@ -1,14 +1,17 @@
 //! Implements the replication protocol, and inspects slots, publications and standby servers.
 //!
-//! `slot`, `publication`, `walsender` and `standbys` query the catalogs through ordinary SQL sessions. `quote` quotes names
-//! and literals for SQL, and `rows` has SQL for the code that scans or changes rows of the application's tables. `pgoutput` decodes
-//! the streamed messages, and `fuzz` has the fuzz targets.
+//! `slot`, `publication`, `walsender` and `standbys` query the catalogs through ordinary SQL
+//! sessions. `quote` quotes names and literals for SQL, and `rows` has SQL for the code that scans
+//! or changes rows of the application's tables. `pgoutput` decodes the streamed messages, and
+//! `fuzz` has the fuzz targets.
 //!
-//! The private modules form the WAL reader's replication client, which exists because no released PostgreSQL crate
-//! supports CopyBoth. The client uses blocking I/O on a dedicated thread, for two reasons:
+//! The private modules form the WAL reader's replication client, which exists because no released
+//! PostgreSQL crate supports CopyBoth. The client uses blocking I/O on a dedicated thread, for two
+//! reasons:
 //!
 //! - The thread is the socket's only writer, so no other task can delay a status update.
-//! - The client *paces* its reads: it pauses briefly so that one read gets many messages. Tokio's timer is too coarse for these pauses.
+//! - The client *paces* its reads: it pauses briefly so that one read gets many messages. Tokio's
+//!   timer is too coarse for these pauses.
 //!
 //! ```text
 //!  socket (TCP, unix; pacing) ─▶ encrypted (TLS) ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)

@@ -1,4 +1,5 @@
-//! Contains the SQL with which `pgoutbox init` sets up a database, and `pgoutbox drop` removes a relay from it.
+//! Contains the SQL with which `pgoutbox init` sets up a database, and `pgoutbox drop` removes a
+//! relay from it.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -20,5 +21,6 @@ pub mod inbox;
 pub mod discovery;
 pub mod teardown;
 
-/// The comment on a publication or an index that `run --url` created, by which `drop` recognizes it.
+/// The comment on a publication or an index that `run --url` created, by which `drop` recognizes
+/// it.
 pub const TRIAL_COMMENT: &str = "pgoutbox: created by `pgoutbox run --url`";

@@ -1,25 +1,33 @@
 //! Reads and writes the tables in the schema `pgoutbox` (docs/internals/design.md).
 //!
-//! The running relay and the commands both go through this module. Its submodules share the following terms.
+//! The running relay and the commands both go through this module. Its submodules share the
+//! following terms.
 //!
-//! - A relay has two rows in `pgoutbox.relay`. The *relay row* is named after the slot, and the *state row* is `<slot>/state`.
-//! - The *epoch* is a fencing token in the relay row, which each session raises when it takes the relay over. A write is *fenced* if it
-//!   has no effect once the epoch has changed, or the server has restarted or failed over. A [`parked::EpochHolder`], usually called
-//!   `holder`, is a session's claim to one epoch.
-//! - The *lease* reserves the right to send rows from the tables for one process, until a given time.
-//! - The [`state::State`] has two parts. The *checkpoint* has the relay's position, and the *shared progress* of all tables that are not
-//!   pinned. The *registry* has one *entry* per table, and other facts that rarely change.
-//! - A *progress* says which rows are processed: those whose transaction its snapshot sees, and those whose `xmin` is below its
-//!   *progress horizon*, a transaction ID.
+//! - A relay has two rows in `pgoutbox.relay`. The *relay row* is named after the slot, and the
+//!   *state row* is `<slot>/state`.
+//! - The *epoch* is a fencing token in the relay row, which each session raises when it takes the
+//!   relay over. A write is *fenced* if it has no effect once the epoch has changed, or the server
+//!   has restarted or failed over. A [`parked::EpochHolder`], usually called `holder`, is a
+//!   session's claim to one epoch.
+//! - The *lease* reserves the right to send rows from the tables for one process, until a given
+//!   time.
+//! - The [`state::State`] has two parts. The *checkpoint* has the relay's position, and the *shared
+//!   progress* of all tables that are not pinned. The *registry* has one *entry* per table, and
+//!   other facts that rarely change.
+//! - A *progress* says which rows are processed: those whose transaction its snapshot sees, and
+//!   those whose `xmin` is below its *progress horizon*, a transaction ID.
 //! - State is *trusted* if it was written in this database, and not restored from a dump.
-//! - An *earlier release* is an older version of pgoutbox, which may run again after a downgrade. It may use *format 1* of the state, and
-//!   then resumes from the *mirror*, a copy of the progress in the relay row.
-//! - A table's *order column* is its identity or serial column, by which reads sort its rows. Its `xid` column has the transaction that
-//!   inserted each row.
+//! - An *earlier release* is an older version of pgoutbox, which may run again after a downgrade.
+//!   It may use *format 1* of the state, and then resumes from the *mirror*, a copy of the progress
+//!   in the relay row.
+//! - A table's *order column* is its identity or serial column, by which reads sort its rows. Its
+//!   `xid` column has the transaction that inserted each row.
 //! - A *round* is one pass of polling over all tables.
-//! - A write's *barrier* is the WAL position that must be durable before the relay may confirm the events that depend on the write.
-//! - The *members* of a set are its shards that have stored state. To change their number, `reshard` creates *pending shards*, which do
-//!   not run yet. Its *handover* activates them in place of the *replaced* set.
+//! - A write's *barrier* is the WAL position that must be durable before the relay may confirm the
+//!   events that depend on the write.
+//! - The *members* of a set are its shards that have stored state. To change their number,
+//!   `reshard` creates *pending shards*, which do not run yet. Its *handover* activates them in
+//!   place of the *replaced* set.
 //! - A *printing trial* is a trial that only prints events to standard output.
 //!
 //! | Modules | Responsibility |
@@ -44,8 +52,9 @@
 //! | `relays`, `inactive` | Queries about all relays of a database, and about those whose slots have no reader |
 //! | `shards`, `members` | The consistency of a set of shards, and its stored members |
 //!
-//! Among the exports, [`NamedRelay`] is the result of looking up a stored relay by name, and [`amend_state`] changes the state without
-//! taking a new epoch. [`publication_newer_than_slot`] builds the failure for a publication that was created after the slot's position.
+//! Among the exports, [`NamedRelay`] is the result of looking up a stored relay by name, and
+//! [`amend_state`] changes the state without taking a new epoch. [`publication_newer_than_slot`]
+//! builds the failure for a publication that was created after the slot's position.
 
 pub mod format;
 pub mod state;

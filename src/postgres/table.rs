@@ -1,7 +1,8 @@
 //! Describes outbox tables, reads their rows, and builds the SQL for conditions on them.
 //!
-//! [`Catalog`] reads a [`Table`] from PostgreSQL's catalog. Sources, background jobs and commands all use that one
-//! description, so they agree on what each column means. Two optional columns matter besides those of the event:
+//! [`Catalog`] reads a [`Table`] from PostgreSQL's catalog. Sources, background jobs and commands
+//! all use that one description, so they agree on what each column means. Two optional columns
+//! matter besides those of the event:
 //!
 //! - The *order column* is an identity or serial column, which gives the order of the inserts.
 //! - The *`xid` column* is an `xid8` column that defaults to the ID of the inserting transaction.
@@ -107,7 +108,8 @@ pub struct Table {
     unique_key: Option<Vec<String>>,
     /// The OIDs of the table's members.
     pub member_oids: Vec<u32>,
-    /// The OIDs of the partitions that a configured table pattern would match if they were detached.
+    /// The OIDs of the partitions that a configured table pattern would match if they were
+    /// detached.
     pub matching_partitions: Vec<u32>,
     pub is_partitioned: bool,
     /// Whether the connected database role has `USAGE` on the schema and `SELECT` on the table.
@@ -116,21 +118,26 @@ pub struct Table {
     has_column_privilege: bool,
     /// Whether row-level security applies to the connected database role.
     pub has_row_security: bool,
-    /// The SQL condition for this relay's rows: the shard's predicate, or else the publication's row filter.
+    /// The SQL condition for this relay's rows: the shard's predicate, or else the publication's
+    /// row filter.
     pub filter: Option<String>,
-    /// How rows are assigned to shards, or why they cannot be. It is `None` unless the relay is one of several shards.
+    /// How rows are assigned to shards, or why they cannot be. It is `None` unless the relay is
+    /// one of several shards.
     pub shard_key: Option<Result<ShardKey, Failure>>,
-    /// A summary of the catalog rows that put the table in the publication. It changes whenever the publication may
-    /// have omitted rows, and is `None` while the publication does not cover the table.
+    /// A summary of the catalog rows that put the table in the publication. It changes whenever
+    /// the publication may have omitted rows, and is `None` while the publication does not
+    /// cover the table.
     pub fingerprint: Option<String>,
     /// The IDs of the transactions that wrote the catalog rows that `fingerprint` summarizes.
     pub coverage_xids: Vec<u32>,
-    /// Whether the table was added to the publication by a later transaction than the one that created it.
+    /// Whether the table was added to the publication by a later transaction than the one that
+    /// created it.
     pub is_published_late: bool,
 }
 
 impl Table {
-    /// Fails if events cannot be built from the table's columns, or if its rows cannot be assigned to shards.
+    /// Fails if events cannot be built from the table's columns, or if its rows cannot be assigned
+    /// to shards.
     pub fn check_shape(&self) -> Result<(), Failure> {
         if let Some(hold) = &self.shape.bindings.hold {
             return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
@@ -142,19 +149,22 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the shard key, or `None` if the relay is not sharded or the table's rows cannot be assigned to shards.
+    /// Returns the shard key, or `None` if the relay is not sharded or the table's rows cannot be
+    /// assigned to shards.
     pub fn valid_shard_key(&self) -> Option<&ShardKey> {
         self.shard_key.as_ref()?.as_ref().ok()
     }
 
-    /// Returns the status column by which the table is polled, or `None` if it is polled by transaction.
+    /// Returns the status column by which the table is polled, or `None` if it is polled by
+    /// transaction.
     ///
     /// # Errors
     ///
     /// Fails if the table cannot be polled in either way.
     pub fn polling_status_column(&self) -> Result<Option<StatusColumn>, Failure> {
         self.check_shape()?;
-        // A status column that the setting `mark` names takes precedence over polling by transaction.
+        // A status column that the setting `mark` names takes precedence over polling by
+        // transaction.
         if self.config.mark.is_none() && self.xid_and_order_sql().is_some() {
             return Ok(None);
         }
@@ -178,7 +188,8 @@ impl Table {
         self.order_column.as_deref().map(escape_identifier)
     }
 
-    /// Returns the `attnum` of the order column. Unlike the name, it changes when the column is dropped and added again.
+    /// Returns the `attnum` of the order column. Unlike the name, it changes when the column is
+    /// dropped and added again.
     pub fn order_attnum(&self) -> Option<i16> {
         Some(self.column(self.order_column.as_ref()?)?.number)
     }
@@ -219,15 +230,17 @@ impl Table {
         format!("{}::regclass::oid = '{}'", literal(&self.name.sql()), self.oid)
     }
 
-    /// Returns an SQL condition for the rows with these event IDs. It can use an index for the usual ID types.
+    /// Returns an SQL condition for the rows with these event IDs. It can use an index for the
+    /// usual ID types.
     pub fn id_in_sql(&self, ids: &[String]) -> String {
         let id = escape_identifier(&self.id_column);
         let id =
             match self.column(&self.id_column).map(|column| column.type_oid).unwrap_or_default() {
                 types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
                 types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
-                // Other types are compared as text. Their equality operator may be in an extension's schema, and the relay's
-                // `search_path` does not include that.
+                // Other types are compared as text. Their equality operator may be in an
+                // extension's schema, and the relay's `search_path` does not
+                // include that.
                 _ => format!("concat({id})"),
             };
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
@@ -244,8 +257,9 @@ impl Table {
         self.has_select_privilege && !self.has_row_security
     }
 
-    /// Whether the connected database role can read nothing, and a grant would let it read every row. Column grants and
-    /// row-level security are deliberate restrictions, so they do not count.
+    /// Whether the connected database role can read nothing, and a grant would let it read every
+    /// row. Column grants and row-level security are deliberate restrictions, so they do not
+    /// count.
     pub fn lacks_only_grant(&self) -> bool {
         !self.has_select_privilege && !self.has_column_privilege && !self.has_row_security
     }
@@ -263,7 +277,8 @@ impl Table {
         )
     }
 
-    /// Like [`Self::select_fix`], but also lets `role` update the status column, if the table is polled by one.
+    /// Like [`Self::select_fix`], but also lets `role` update the status column, if the table is
+    /// polled by one.
     pub fn polling_fix(&self, role: &str) -> String {
         let select_fix = self.select_fix(role);
         match self.polling_status_column() {
@@ -293,7 +308,8 @@ impl Table {
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
 
-        // Existing rows have NULL in a newly added `xid` column, so the stored progress no longer shows that they were delivered.
+        // Existing rows have NULL in a newly added `xid` column, so the stored progress no longer
+        // shows that they were delivered.
         let duplicates_note = match self.xid_column.is_none() && !self.has_column("xid") {
             true => {
                 " (a relay that has polled the table before then sends its delivered rows again)"

@@ -1,7 +1,8 @@
 //! Helps checks and error messages tell an operator what to do.
 //!
-//! An [`Advice`] pairs a problem with its fix. The constants are the `pgoutbox` subcommands that a fix can name. They
-//! are displayed with the process's configuration file, so that they work as printed.
+//! An [`Advice`] pairs a problem with its fix. The constants are the `pgoutbox` subcommands that a
+//! fix can name. They are displayed with the process's configuration file, so that they work as
+//! printed.
 
 use std::fmt;
 use std::path::Path;
@@ -30,8 +31,8 @@ pub const STATUS: OwnCommand = OwnCommand("status");
 pub const TRACE: OwnCommand = OwnCommand("trace");
 pub const WAIT: OwnCommand = OwnCommand("wait");
 
-/// The shell-quoted `-c FILE` option that follows each displayed subcommand. It is set only once, because a process has
-/// at most one configuration file, and a reload keeps its path.
+/// The shell-quoted `-c FILE` option that follows each displayed subcommand. It is set only once,
+/// because a process has at most one configuration file, and a reload keeps its path.
 static FILE_OPTION: OnceLock<String> = OnceLock::new();
 
 /// What is wrong, and what an operator can do about it.
@@ -42,18 +43,20 @@ pub struct Advice {
 }
 
 impl Advice {
-    /// Converts the advice into a [fixable](Failure::fixable) failure, which is one that an operator can resolve.
+    /// Converts the advice into a [fixable](Failure::fixable) failure, which is one that an
+    /// operator can resolve.
     pub fn into_failure(self) -> Failure {
         Failure::fixable(self.cause).fix(self.fix)
     }
 }
 
-/// A `pgoutbox` subcommand that a message recommends. It is displayed as `pgoutbox SUBCOMMAND -c FILE`, or without the
-/// option if no configuration file is set.
+/// A `pgoutbox` subcommand that a message recommends. It is displayed as `pgoutbox SUBCOMMAND -c
+/// FILE`, or without the option if no configuration file is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnCommand(&'static str);
 
-/// Sets the configuration file that every displayed subcommand names. Only the first call has an effect.
+/// Sets the configuration file that every displayed subcommand names. Only the first call has an
+/// effect.
 pub fn set_config_file(file: &Path) {
     FILE_OPTION.get_or_init(|| shell::command(["-c", &file.to_string_lossy()]));
 }

@@ -1,4 +1,5 @@
-//! Computes the exponential backoff between retries, with or without jitter. The caller counts the retries and waits.
+//! Computes the exponential backoff between retries, with or without jitter. The caller counts the
+//! retries and waits.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ pub struct BackoffPolicy {
 }
 
 impl BackoffPolicy {
-    /// Returns the delay before the next retry, without jitter. `earlier_retries` is 0 for the first retry.
+    /// Returns the delay before the next retry, without jitter. `earlier_retries` is 0 for the
+    /// first retry.
     pub fn delay(self, earlier_retries: u32) -> Duration {
         let factor = 1 << earlier_retries.min(MAX_DOUBLINGS);
         let delay = self.first.saturating_mul(factor).min(self.longest);
@@ -27,13 +29,14 @@ impl BackoffPolicy {
         delay.min(sabotage::max_wait())
     }
 
-    /// Returns a random delay between 50% and 100% of [`Self::delay`], so that operations that failed together are not all
-    /// retried at the same moment.
+    /// Returns a random delay between 50% and 100% of [`Self::delay`], so that operations that
+    /// failed together are not all retried at the same moment.
     pub fn jittered_delay(self, earlier_retries: u32) -> Duration {
         self.jittered_delay_with(earlier_retries, &mut rand::rng())
     }
 
-    /// Like [`Self::jittered_delay`], but takes the jitter from `rng`, which deterministic code can seed.
+    /// Like [`Self::jittered_delay`], but takes the jitter from `rng`, which deterministic code can
+    /// seed.
     pub fn jittered_delay_with(self, earlier_retries: u32, rng: &mut impl Rng) -> Duration {
         self.delay(earlier_retries).mul_f64(rng.random_range(0.5..1.0))
     }

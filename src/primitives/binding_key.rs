@@ -1,8 +1,8 @@
-//! Matches routing keys against binding keys as a RabbitMQ topic exchange does, so that configuration checks can tell
-//! whether a message would reach a queue.
+//! Matches routing keys against binding keys as a RabbitMQ topic exchange does, so that
+//! configuration checks can tell whether a message would reach a queue.
 //!
-//! Both keys consist of words that are separated by dots. In a binding key, `*` matches exactly one word, and `#`
-//! matches zero or more.
+//! Both keys consist of words that are separated by dots. In a binding key, `*` matches exactly one
+//! word, and `#` matches zero or more.
 
 /// Returns whether the binding key `pattern` matches `routing_key`.
 pub fn matches(pattern: &str, routing_key: &str) -> bool {
@@ -10,8 +10,8 @@ pub fn matches(pattern: &str, routing_key: &str) -> bool {
     let words = words(routing_key);
     let mut pattern_index = 0;
     let mut word_index = 0;
-    // Where to resume after a mismatch: the pattern index after the latest `#`, and the index of the first word that
-    // this `#` has not consumed. It is `None` until a `#` is reached.
+    // Where to resume after a mismatch: the pattern index after the latest `#`, and the index of
+    // the first word that this `#` has not consumed. It is `None` until a `#` is reached.
     let mut backtrack = None;
 
     loop {
@@ -30,7 +30,8 @@ pub fn matches(pattern: &str, routing_key: &str) -> bool {
             _ => {}
         }
 
-        // The words do not match. Let the latest `#` consume one more word, and continue from there.
+        // The words do not match. Let the latest `#` consume one more word, and continue from
+        // there.
         match backtrack {
             Some((after_wildcard, consumed_words)) if consumed_words < words.len() => {
                 backtrack = Some((after_wildcard, consumed_words + 1));

@@ -1,5 +1,5 @@
-//! Pairs the monotonic clock with the wall clock. State machines take the pair as an argument instead of reading a clock
-//! themselves, so that tests control the time.
+//! Pairs the monotonic clock with the wall clock. State machines take the pair as an argument
+//! instead of reading a clock themselves, so that tests control the time.
 
 use std::ops::Add;
 use std::time::Duration;
@@ -22,8 +22,8 @@ impl Now {
         Self { instant: Instant::now(), wall: Timestamp::now() }
     }
 
-    /// Returns whether either clock has reached `deadline`. One clock alone could miss it: the monotonic clock stops while
-    /// the host is suspended, and the wall clock can be set back.
+    /// Returns whether either clock has reached `deadline`. One clock alone could miss it: the
+    /// monotonic clock stops while the host is suspended, and the wall clock can be set back.
     pub fn has_reached(self, deadline: Self) -> bool {
         self.instant >= deadline.instant || self.wall >= deadline.wall
     }

@@ -1,8 +1,9 @@
-//! Defines the common error type, which classifies errors by their consequences rather than by their origin.
+//! Defines the common error type, which classifies errors by their consequences rather than by
+//! their origin.
 //!
-//! Every module has its own errors. Where the relay must decide whether to retry, halt or exit, they become a
-//! [`Failure`]. It has a message that names the affected object, an optional fix for the operator, and a
-//! [`FailureClass`] that determines how the relay reacts.
+//! Every module has its own errors. Where the relay must decide whether to retry, halt or exit,
+//! they become a [`Failure`]. It has a message that names the affected object, an optional fix for
+//! the operator, and a [`FailureClass`] that determines how the relay reacts.
 //!
 //! The submodule `delivery` adds the details of a failed delivery: what is at fault
 //! ([`FailureScope`]), and whether it was a rejection, an outage, throttling or a timeout
@@ -20,13 +21,16 @@ pub use self::delivery::{BEHIND_EARLIER_EVENT, FailureKind, FailureScope};
 /// Determines how the relay reacts to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureClass {
-    /// The failure ends without intervention. The relay retries with jittered backoff, and preserves the order of events.
+    /// The failure ends without intervention. The relay retries with jittered backoff, and
+    /// preserves the order of events.
     Transient,
-    /// An operator must fix something outside the relay, such as a topic, a grant or a password. At startup, the relay
-    /// exits. If it is already running, it halts, and resumes automatically after the fix.
+    /// An operator must fix something outside the relay, such as a topic, a grant or a password. At
+    /// startup, the relay exits. If it is already running, it halts, and resumes automatically
+    /// after the fix.
     Fixable,
-    /// The failure is permanent, so retrying cannot help: the slot is lost, for example, or the server belongs to another
-    /// cluster. The relay prints the fix, and exits at startup or halts if it is already running.
+    /// The failure is permanent, so retrying cannot help: the slot is lost, for example, or the
+    /// server belongs to another cluster. The relay prints the fix, and exits at startup or
+    /// halts if it is already running.
     Definite,
     /// One event can never be delivered.
     Poison,
@@ -36,11 +40,12 @@ pub enum FailureClass {
 
 /// One failure as an operator sees it.
 ///
-/// `Display` gives the message with the chain of causes. The fix is separate, since it is shown on a line of
-/// its own.
+/// `Display` gives the message with the chain of causes. The fix is separate, since it is shown on
+/// a line of its own.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    // The fields are boxed to keep results and delivery reports small: those are frequent, and rarely hold a failure.
+    // The fields are boxed to keep results and delivery reports small: those are frequent, and
+    // rarely hold a failure.
     parts: Box<Parts>,
 }
 
@@ -55,12 +60,14 @@ struct Parts {
     held_column: Option<String>,
     /// See [`Failure::repaired_by_recovery`].
     needs_recovery: bool,
-    /// What a sink knows about a failed delivery, such as whether the event or its destination is at fault.
+    /// What a sink knows about a failed delivery, such as whether the event or its destination is
+    /// at fault.
     delivery: Classification,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
-/// The text for each class in the database, where a parked event is stored with the class of its failure.
+/// The text for each class in the database, where a parked event is stored with the class of its
+/// failure.
 pub const CLASS_NAMES: [(FailureClass, &str); 5] = [
     (FailureClass::Transient, "transient"),
     (FailureClass::Fixable, "fixable"),
@@ -81,7 +88,8 @@ impl FailureClass {
 }
 
 impl Failure {
-    /// Creates a failure. By convention, `message` starts in lowercase, and names the affected object in backticks.
+    /// Creates a failure. By convention, `message` starts in lowercase, and names the affected
+    /// object in backticks.
     pub fn new(class: FailureClass, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
@@ -128,7 +136,8 @@ impl Failure {
         self
     }
 
-    /// Sets the error code: a SQLSTATE such as `55006`, a broker's error name, or one of the relay's own codes.
+    /// Sets the error code: a SQLSTATE such as `55006`, a broker's error name, or one of the
+    /// relay's own codes.
     #[must_use]
     pub fn code(mut self, code: impl Into<String>) -> Self {
         self.parts.code = Some(code.into());

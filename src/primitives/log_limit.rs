@@ -1,12 +1,13 @@
-//! Limits the rate of a recurring log message, so that it cannot flood the log. The caller supplies the time and writes
-//! the log lines.
+//! Limits the rate of a recurring log message, so that it cannot flood the log. The caller supplies
+//! the time and writes the log lines.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The rate limit of one log message. It admits one line per interval, and counts the lines that it suppresses.
+/// The rate limit of one log message. It admits one line per interval, and counts the lines that it
+/// suppresses.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimit {
     interval: Duration,
@@ -20,8 +21,8 @@ impl LogLimit {
         Self { interval, last_admitted_at: None, suppressed: 0 }
     }
 
-    /// Decides whether a line may be logged now. If so, returns the number of lines suppressed since the previous one.
-    /// Otherwise it counts this line as suppressed, and returns `None`.
+    /// Decides whether a line may be logged now. If so, returns the number of lines suppressed
+    /// since the previous one. Otherwise it counts this line as suppressed, and returns `None`.
     pub fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.is_within_interval(now) {
             self.suppressed += 1;
@@ -31,14 +32,16 @@ impl LogLimit {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// Returns and resets the number of suppressed lines, if there are any and the interval has passed. The caller logs it
-    /// as a summary, which starts a new interval. Without this, the number would be lost if the message never recurred.
+    /// Returns and resets the number of suppressed lines, if there are any and the interval has
+    /// passed. The caller logs it as a summary, which starts a new interval. Without this, the
+    /// number would be lost if the message never recurred.
     pub fn take_suppressed(&mut self, now: Instant) -> Option<NonZeroU64> {
         let suppressed = NonZeroU64::new(self.suppressed)?;
         if self.is_within_interval(now) {
             return None;
         }
-        // The summary counts as an admitted line, which resets the count and starts the next interval.
+        // The summary counts as an admitted line, which resets the count and starts the next
+        // interval.
         self.admit(now);
         Some(suppressed)
     }

@@ -1,4 +1,5 @@
-//! Defines the log sequence number (LSN), which is parsed, displayed and serialized in PostgreSQL's own notation.
+//! Defines the log sequence number (LSN), which is parsed, displayed and serialized in PostgreSQL's
+//! own notation.
 
 use std::fmt;
 use std::str::FromStr;

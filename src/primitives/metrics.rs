@@ -1,14 +1,16 @@
-//! Defines the Prometheus metrics that the relay updates as it works. The gauges that are derived from the relay's status
-//! are defined in `service::status`. No other module defines metrics.
+//! Defines the Prometheus metrics that the relay updates as it works. The gauges that are derived
+//! from the relay's status are defined in `service::status`. No other module defines metrics.
 //!
-//! Each relay has one [`Metrics`] with its own registry, so two relays can exist in one process. Every series has the
-//! label `relay`. The series of the hot path are looked up once at startup, so that it only has to increment them.
+//! Each relay has one [`Metrics`] with its own registry, so two relays can exist in one process.
+//! Every series has the label `relay`. The series of the hot path are looked up once at startup, so
+//! that it only has to increment them.
 //!
 //! - `alerts` has the metrics of the alerts that the relay sends.
 //! - `cleaning` has the metrics of retention.
-//! - `delays` estimates percentiles of the delivery latency, so that they can be shown without a Prometheus server.
-//! - `families` lists all registered metrics, for the tests of dashboards, alert rules and documentation. Its Cargo
-//!   feature, `internals`, is only for tests and benchmarks.
+//! - `delays` estimates percentiles of the delivery latency, so that they can be shown without a
+//!   Prometheus server.
+//! - `families` lists all registered metrics, for the tests of dashboards, alert rules and
+//!   documentation. Its Cargo feature, `internals`, is only for tests and benchmarks.
 
 mod alerts;
 mod cleaning;
@@ -30,8 +32,8 @@ use prometheus::{
 /// The prefix of every metric name.
 const PREFIX: &str = "pgoutbox";
 
-/// The upper bounds of the buckets of the delivery latency histograms. They are densest from 1 to 100 ms, where the
-/// latencies of a healthy relay lie, and reach ten minutes to cover outages.
+/// The upper bounds of the buckets of the delivery latency histograms. They are densest from 1 to
+/// 100 ms, where the latencies of a healthy relay lie, and reach ten minutes to cover outages.
 const LATENCY_BOUNDS_SECONDS: [f64; 17] = [
     0.001, 0.0025, 0.005, 0.01, 0.015, 0.02, 0.03, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0,
     120.0, 600.0,
@@ -40,7 +42,8 @@ const LATENCY_BOUNDS_SECONDS: [f64; 17] = [
 /// The metrics of one relay.
 #[derive(Debug)]
 pub struct Metrics {
-    /// The names and values of the labels that every series has: `relay`, and also `shard` if the relay is a shard.
+    /// The names and values of the labels that every series has: `relay`, and also `shard` if the
+    /// relay is a shard.
     labels: HashMap<String, String>,
     registry: Registry,
     /// Counts the events that were read from the source.
@@ -51,9 +54,11 @@ pub struct Metrics {
     pub events_dropped: IntCounter,
     /// Counts the events that matched no route, and were dropped under `on_unmatched: drop`.
     pub events_unmatched: IntCounter,
-    /// Counts the events that a sink rejected, and that were dropped because the configuration says `refused: drop`.
+    /// Counts the events that a sink rejected, and that were dropped because the configuration
+    /// says `refused: drop`.
     pub events_refused: IntCounter,
-    /// Counts the events for which RabbitMQ had no queue, and which were dropped under `unroutable: drop`.
+    /// Counts the events for which RabbitMQ had no queue, and which were dropped under
+    /// `unroutable: drop`.
     pub events_unroutable: IntCounter,
     /// Counts the rejected events that became dead letters under `refused: dead_letter`.
     pub events_dead: IntCounter,
@@ -61,15 +66,18 @@ pub struct Metrics {
     pub events_skipped: IntCounter,
     /// Counts the Cassandra rows that appeared only after the relay had read past their position.
     pub late_events: IntCounter,
-    /// Counts the events that were encoded with an outdated version of their Avro schema. A version is outdated if the registry already
-    /// had a newer one when the relay started or last reloaded.
+    /// Counts the events that were encoded with an outdated version of their Avro schema. A
+    /// version is outdated if the registry already had a newer one when the relay started or
+    /// last reloaded.
     pub schema_fallbacks: IntCounter,
     /// The version of the pgoutput protocol, or 0 if none is in use.
     pub pgoutput_protocol: IntGauge,
-    /// Counts how often the relay has switched from pgoutput protocol 2, which streams large transactions before they
-    /// commit, to protocol 1, which sends only committed transactions.
+    /// Counts how often the relay has switched from pgoutput protocol 2, which streams large
+    /// transactions before they commit, to protocol 1, which sends only committed
+    /// transactions.
     pub protocol_fallbacks: IntCounter,
-    /// For how long the confirmed position has stood still while the source's own position has advanced.
+    /// For how long the confirmed position has stood still while the source's own position has
+    /// advanced.
     pub seconds_since_confirm: Gauge,
     /// Is 1 while this instance is reading the source, and otherwise 0, as on a standby instance.
     pub active: IntGauge,
@@ -112,7 +120,8 @@ pub struct FailureCount {
 #[derive(Clone, Debug)]
 pub struct SinkMetrics {
     pub delivered: IntCounter,
-    /// Counts delivery retries. Despite its exported name, `events_resent_total`, it is not about an operator's resend.
+    /// Counts delivery retries. Despite its exported name, `events_resent_total`, it is not about
+    /// an operator's resend.
     pub retries: IntCounter,
     /// The latency from an event's commit to the broker's acknowledgement.
     pub delivery_seconds: Histogram,
@@ -259,13 +268,15 @@ impl Metrics {
         })
     }
 
-    /// Counts the failure of an event that has no route, and therefore no sink. `reason` is an error code from a bounded set.
+    /// Counts the failure of an event that has no route, and therefore no sink. `reason` is an
+    /// error code from a bounded set.
     pub fn count_unrouted_failure(&self, reason: &str) {
         // The label `sink` is left empty.
         self.failed.with_label_values(&["", reason]).inc();
     }
 
-    /// Returns the number of failed deliveries since the relay started, for each sink and reason that has had any.
+    /// Returns the number of failed deliveries since the relay started, for each sink and reason
+    /// that has had any.
     pub fn failures(&self) -> Vec<FailureCount> {
         let families = self.failed.collect();
         let series = families.iter().flat_map(prometheus::proto::MetricFamily::get_metric);
@@ -281,12 +292,14 @@ impl Metrics {
         series.map(to_failure_count).collect()
     }
 
-    /// Returns the metrics of the sink `name`, or `None` if that name was not given to the constructor.
+    /// Returns the metrics of the sink `name`, or `None` if that name was not given to the
+    /// constructor.
     pub fn sink(&self, name: &str) -> Option<&SinkMetrics> {
         self.sinks.get(name)
     }
 
-    /// Renders all metrics in Prometheus' text format, together with the `gauges` that the caller computed for this scrape.
+    /// Renders all metrics in Prometheus' text format, together with the `gauges` that the caller
+    /// computed for this scrape.
     ///
     /// # Errors
     ///
@@ -306,7 +319,8 @@ fn new_registry(labels: &HashMap<String, String>) -> Result<Registry, prometheus
     Registry::new_custom(Some(PREFIX.to_owned()), Some(labels.clone()))
 }
 
-/// Registers `collector` and returns it. A test build also adds it to the list of all metric families.
+/// Registers `collector` and returns it. A test build also adds it to the list of all metric
+/// families.
 fn register<C: Collector + Clone + 'static>(
     registry: &Registry,
     collector: C,

@@ -1,109 +1,135 @@
 //! Injects deliberate bugs and crashes, so that tests can prove that their checks are able to fail.
 //!
-//! With the Cargo feature `sabotage`, the environment variable `PGOUTBOX_SABOTAGE` names one [`Fault`]. The code that
-//! implements a fault is guarded by a call to [`active`]. Without the feature, `active` is always `false`, and the compiler
-//! removes that code. The module also has the settings with which tests shorten the relay's timers.
+//! With the Cargo feature `sabotage`, the environment variable `PGOUTBOX_SABOTAGE` names one
+//! [`Fault`]. The code that implements a fault is guarded by a call to [`active`]. Without the
+//! feature, `active` is always `false`, and the compiler removes that code. The module also has the
+//! settings with which tests shorten the relay's timers.
 //!
 //! The descriptions of the faults use these terms:
 //!
-//! - The *progress* is a stored PostgreSQL snapshot: the rows of the transactions that it sees are processed. All tables
-//!   that are not pinned use the same snapshot, the *shared progress*.
+//! - The *progress* is a stored PostgreSQL snapshot: the rows of the transactions that it sees are
+//!   processed. All tables that are not pinned use the same snapshot, the *shared progress*.
 //! - A *catalog check* verifies that the publication still covers the outbox tables.
-//! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits. The relay may discard
-//!   it only if it certainly has no outbox rows. Otherwise the relay must read it again with protocol 1.
-//! - A *live event* comes from the source's stream, and not from a resend or from the store of parked events. If live
-//!   events of a key arrive during its resend, the resend repeats them, so that the key ends on its newest event.
-//! - An *order column* is an identity or serial column, by which rows that are read from a table are sorted.
-//! - The *overlap* is the rows that a backfill has sent and that the slot then streams as well. The relay tries to
-//!   suppress these duplicates.
-//! - A transaction is *visible* once queries see its rows. The slot can stream a commit before then, so a resend waits for
-//!   recently streamed transactions to become visible before it queries the table.
+//! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits.
+//!   The relay may discard it only if it certainly has no outbox rows. Otherwise the relay must
+//!   read it again with protocol 1.
+//! - A *live event* comes from the source's stream, and not from a resend or from the store of
+//!   parked events. If live events of a key arrive during its resend, the resend repeats them, so
+//!   that the key ends on its newest event.
+//! - An *order column* is an identity or serial column, by which rows that are read from a table
+//!   are sorted.
+//! - The *overlap* is the rows that a backfill has sent and that the slot then streams as well. The
+//!   relay tries to suppress these duplicates.
+//! - A transaction is *visible* once queries see its rows. The slot can stream a commit before
+//!   then, so a resend waits for recently streamed transactions to become visible before it queries
+//!   the table.
 
 /// A deliberate bug or crash. `PGOUTBOX_SABOTAGE` names it in snake case, as in `confirm_early`.
 ///
-/// Each comment says what the relay does while the fault is active. Most faults disable a rule of docs/internals/design.md.
+/// Each comment says what the relay does while the fault is active. Most faults disable a rule of
+/// docs/internals/design.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "sabotage", derive(serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Fault {
-    /// Never pins a table, so that its progress advances even if the slot may have missed some of its rows.
+    /// Never pins a table, so that its progress advances even if the slot may have missed some of
+    /// its rows.
     NeverPin,
-    /// Applies the shared progress to a new table immediately, although its existing rows have not been read.
+    /// Applies the shared progress to a new table immediately, although its existing rows have not
+    /// been read.
     TrustNewTables,
-    /// Ignores the *progress horizon*: a stored transaction ID, such that every row with an earlier `xmin` counts as processed.
-    /// Only the transaction ID in a row's own `xid` column then decides whether the row is processed.
+    /// Ignores the *progress horizon*: a stored transaction ID, such that every row with an earlier
+    /// `xmin` counts as processed. Only the transaction ID in a row's own `xid` column then
+    /// decides whether the row is processed.
     IgnoreHorizon,
-    /// Does not notice that the server has crashed or failed over, which starts a new *incarnation* of it, and so keeps
-    /// using the progress that it has in memory.
+    /// Does not notice that the server has crashed or failed over, which starts a new *incarnation*
+    /// of it, and so keeps using the progress that it has in memory.
     IgnoreIncarnation,
-    /// Trusts stored state that was restored from a dump, although its transaction IDs may be another cluster's.
+    /// Trusts stored state that was restored from a dump, although its transaction IDs may be
+    /// another cluster's.
     TrustCopies,
-    /// Sends polled rows before the server has flushed their commits to the WAL, so a crash could still undo them.
+    /// Sends polled rows before the server has flushed their commits to the WAL, so a crash could
+    /// still undo them.
     SkipFlush,
     /// Accepts a slot at any position, without checking it against the stored state.
     TrustSlot,
-    /// Determines the range of rows for a backfill without waiting for the open transactions that write to the table.
+    /// Determines the range of rows for a backfill without waiting for the open transactions that
+    /// write to the table.
     SkipFirstWait,
-    /// Starts a backfill without waiting for the open transactions that may still commit rows within its range.
+    /// Starts a backfill without waiting for the open transactions that may still commit rows
+    /// within its range.
     SkipSecondWait,
     /// Lets a backfill read beyond the range of rows that was determined for it.
     UnboundedBackfill,
-    /// Streams a table's rows without waiting for a catalog check after pgoutput's Relation message, although that message
-    /// can mean that the table or its publication has changed.
+    /// Streams a table's rows without waiting for a catalog check after pgoutput's Relation
+    /// message, although that message can mean that the table or its publication has changed.
     SkipGate,
-    /// Discards every streamed event that may be in the overlap, without checking that the backfill has really sent it.
+    /// Discards every streamed event that may be in the overlap, without checking that the backfill
+    /// has really sent it.
     DiscardOverlap,
-    /// Starts a backfill automatically although the table has no order column, so a key's events may be out of order.
+    /// Starts a backfill automatically although the table has no order column, so a key's events
+    /// may be out of order.
     BackfillUnordered,
-    /// When the relay changes from reading a slot to polling, does not first deliver the events that remain in the slot.
+    /// When the relay changes from reading a slot to polling, does not first deliver the events
+    /// that remain in the slot.
     DropUndrained,
-    /// Keeps the WAL positions of parked events after a restore, although they refer to another server's WAL.
+    /// Keeps the WAL positions of parked events after a restore, although they refer to another
+    /// server's WAL.
     KeepForeignPositions,
-    /// Reads rows from a table again without checking whether their events are already parked or skipped.
+    /// Reads rows from a table again without checking whether their events are already parked or
+    /// skipped.
     IgnoreCopies,
     /// Lets two polling relays use the same status column.
     ShareMark,
-    /// Confirms a position before the record of the pinned tables is as durable as the slot, so a failover can lose it.
+    /// Confirms a position before the record of the pinned tables is as durable as the slot, so a
+    /// failover can lose it.
     SkipBarrier,
-    /// Gives backfilled events later places than the newer events that the slot streams afterwards, inverting their order.
+    /// Gives backfilled events later places than the newer events that the slot streams afterwards,
+    /// inverting their order.
     NumberBackfillLast,
-    /// Streams a table's newer rows ahead of its gap, while the backfill of that gap waits for a repair of the publication
-    /// or of the table's columns.
+    /// Streams a table's newer rows ahead of its gap, while the backfill of that gap waits for a
+    /// repair of the publication or of the table's columns.
     StreamPastBlockedGap,
-    /// Does not hold back a table that was renamed while it had a gap. The rows that the slot still has under the old name
-    /// are then streamed before the backfill.
+    /// Does not hold back a table that was renamed while it had a gap. The rows that the slot still
+    /// has under the old name are then streamed before the backfill.
     StreamRenamedGap,
-    /// Reads PostgreSQL's counts of the writes to the outbox tables after taking a snapshot for the progress, instead of
-    /// before. The counts can then include writes that the snapshot does not see.
+    /// Reads PostgreSQL's counts of the writes to the outbox tables after taking a snapshot for the
+    /// progress, instead of before. The counts can then include writes that the snapshot does
+    /// not see.
     StatisticsAfterSnapshot,
-    /// Fails to update the time of the latest events, which is stored with the progress. When a snapshot without new events replaces a
-    /// snapshot that is not stored yet, it should inherit that snapshot's time, but does not.
+    /// Fails to update the time of the latest events, which is stored with the progress. When a
+    /// snapshot without new events replaces a snapshot that is not stored yet, it should
+    /// inherit that snapshot's time, but does not.
     DropEventTime,
     /// Discards an in-progress transaction although it has rows of tables in the publication.
     DiscardStreamedRows,
     /// Discards an in-progress transaction although the catalog changed while it was open.
     IgnoreCatalogChange,
-    /// Discards an in-progress transaction at its commit, without waiting for a catalog check that sees the commit.
+    /// Discards an in-progress transaction at its commit, without waiting for a catalog check that
+    /// sees the commit.
     SkipCommitCheck,
-    /// Accepts a slot at any position after reconnecting with another version of the pgoutput protocol.
+    /// Accepts a slot at any position after reconnecting with another version of the pgoutput
+    /// protocol.
     TrustReconnect,
     /// Confirms a position before the receipts of its events are stored.
     ConfirmBeforeReceipt,
     /// Removes delivered events from the store before their receipts are stored.
     RemoveBeforeReceipt,
-    /// Exempts no rows from the audit after a failover, although the new primary may lack the receipts of events that
-    /// its slot has already passed.
+    /// Exempts no rows from the audit after a failover, although the new primary may lack the
+    /// receipts of events that its slot has already passed.
     KeepHorizon,
-    /// Records rows as processed after giving up on storing their receipts, but does not exempt those rows from the audit.
+    /// Records rows as processed after giving up on storing their receipts, but does not exempt
+    /// those rows from the audit.
     OmitExemption,
-    /// Ignores the sign that the previous process could not store some receipts, so their rows are not exempted from the
-    /// audit. A relay leaves that sign, the *tag*, in the slot, by confirming a position slightly short of the real one.
+    /// Ignores the sign that the previous process could not store some receipts, so their rows are
+    /// not exempted from the audit. A relay leaves that sign, the *tag*, in the slot, by
+    /// confirming a position slightly short of the real one.
     IgnoreReceiptTag,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
     /// Treats a failed delivery as acknowledged, instead of retrying it.
     SkipResend,
-    /// Has several Kafka batches of a partition in flight, although their timestamps are so old that the broker may have
-    /// expired the idempotent producer's state.
+    /// Has several Kafka batches of a partition in flight, although their timestamps are so old
+    /// that the broker may have expired the idempotent producer's state.
     PipelineOldRecords,
     /// Takes a Kafka delivery report without an offset as proof of delivery.
     TrustMissingOffset,
@@ -125,7 +151,8 @@ pub enum Fault {
     DieAfterParking,
     /// Aborts the process once the first parked event has been delivered.
     DieWhileDraining,
-    /// Aborts the process just before delivered events are removed from the store, which returns their key to live delivery.
+    /// Aborts the process just before delivered events are removed from the store, which returns
+    /// their key to live delivery.
     DieBeforeReturn,
     /// Aborts the process just after delivered events are removed from the store.
     DieAfterReturn,
@@ -136,69 +163,82 @@ pub enum Fault {
     /// Aborts the active instance after it has run a forwarded request, before it stores the
     /// answer.
     DieBeforeStoringAnswer,
-    /// Ends the resend of a key without repeating the live events that arrived meanwhile, so the key ends on a stale event.
+    /// Ends the resend of a key without repeating the live events that arrived meanwhile, so the
+    /// key ends on a stale event.
     EndStale,
     /// Sends a key's held events before its last parked event has been removed from the store.
     ReturnEarly,
-    /// When several keys have failed for the same cause, retries only one of them. Each should have its own backoff.
+    /// When several keys have failed for the same cause, retries only one of them. Each should have
+    /// its own backoff.
     ShareBackoff,
-    /// Never opens a circuit breaker, so that the events of a failing destination stay in the window.
+    /// Never opens a circuit breaker, so that the events of a failing destination stay in the
+    /// window.
     NeverOpenBreaker,
     /// Lets one destination use all concurrent requests of its sink, regardless of its responses.
     FixedConcurrency,
     /// Resends a key's later events although an earlier one has failed.
     ResendPastFailure,
-    /// Keeps suppressing a key's duplicates in the overlap after an earlier event of that key was sent again. The key then
-    /// ends on that earlier event instead of its newest one.
+    /// Keeps suppressing a key's duplicates in the overlap after an earlier event of that key was
+    /// sent again. The key then ends on that earlier event instead of its newest one.
     SuppressPerEvent,
     /// Reads a table even if the query that finds which of its rows are already parked has failed.
     IgnoreFailedComparison,
-    /// Forgets how far polling has read a table when that table is pinned, so that rows are read again when it resumes.
+    /// Forgets how far polling has read a table when that table is pinned, so that rows are read
+    /// again when it resumes.
     DropCursor,
-    /// Sends an old row again in a backfill because it was updated, but does not follow it with the later rows of its key.
+    /// Sends an old row again in a backfill because it was updated, but does not follow it with the
+    /// later rows of its key.
     BackfillRowAlone,
-    /// Sets the status column of a key's later rows while another transaction's lock keeps an earlier row unmarked.
+    /// Sets the status column of a key's later rows while another transaction's lock keeps an
+    /// earlier row unmarked.
     MarkPastLock,
     /// Keeps sending when another process may own the stream.
     SendWithoutLease,
-    /// Retries a dead letter by sending the original event to its normal destination, instead of the dead-letter message.
+    /// Retries a dead letter by sending the original event to its normal destination, instead of
+    /// the dead-letter message.
     RerouteLetter,
-    /// Resends keys without first storing that it is about to start them. After a crash, nothing then shows that those keys
-    /// may be incomplete.
+    /// Resends keys without first storing that it is about to start them. After a crash, nothing
+    /// then shows that those keys may be incomplete.
     SendUnreserved,
     /// Does not record the keys that a resend leaves incomplete.
     ForgetIncomplete,
-    /// Records that any key of a table may be incomplete, although the resend has finished the whole table.
+    /// Records that any key of a table may be incomplete, although the resend has finished the
+    /// whole table.
     InventIncomplete,
     /// Records a key as failed although a resend has completed it.
     InventIncompleteKey,
     /// Records an incomplete key under a destination other than the one that lacks its events.
     MisnameDestination,
-    /// Queries which rows to resend before the transactions that were already streamed are visible, and so can miss rows.
+    /// Queries which rows to resend before the transactions that were already streamed are visible,
+    /// and so can miss rows.
     ListBeforeVisible,
-    /// Queries the rows of the live events that a resend must repeat before their transactions are visible.
+    /// Queries the rows of the live events that a resend must repeat before their transactions are
+    /// visible.
     ReadBeforeVisible,
-    /// Makes a resend also wait for the transactions of polled and backfilled rows. Their IDs may come from another server,
-    /// and then never become visible.
+    /// Makes a resend also wait for the transactions of polled and backfilled rows. Their IDs may
+    /// come from another server, and then never become visible.
     AwaitPolledXids,
     /// Resends a table's rows while older rows of that table still await their first delivery.
     IgnoreBacklog,
-    /// Uses a topic's new partitions without waiting for the events in flight, so a key that moves to another partition
-    /// can be reordered.
+    /// Uses a topic's new partitions without waiting for the events in flight, so a key that moves
+    /// to another partition can be reordered.
     SwitchLanesEarly,
-    /// When an interrupted resend continues, retries the rows that it has already recorded as rejected.
+    /// When an interrupted resend continues, retries the rows that it has already recorded as
+    /// rejected.
     RetryRejected,
-    /// Does not repeat a backfill when the slot afterwards streams a row that is older than the backfilled ones. That row's
-    /// key can then end on a stale event.
+    /// Does not repeat a backfill when the slot afterwards streams a row that is older than the
+    /// backfilled ones. That row's key can then end on a stale event.
     NeverRepeatBackfill,
     /// Never parks events during an outage, however much WAL the slot retains.
     IgnoreWalBudget,
-    /// Rejects an event that violates the loaded schema versions, without waiting for a refresh from the registry.
+    /// Rejects an event that violates the loaded schema versions, without waiting for a refresh
+    /// from the registry.
     SkipSchemaRefresh,
-    /// Leaves the first Kafka producer without a usable broker address. This imitates librdkafka after a metadata response
-    /// that lists no brokers.
+    /// Leaves the first Kafka producer without a usable broker address. This imitates librdkafka
+    /// after a metadata response that lists no brokers.
     ForgetBrokers,
-    /// Does not route parked events again after a configuration change, so they keep their old sink and ordering key.
+    /// Does not route parked events again after a configuration change, so they keep their old sink
+    /// and ordering key.
     SkipReroute,
     /// Never starts a Cassandra sweep, so rows that were written late are not sent.
     #[cfg(feature = "cassandra")]
@@ -227,8 +267,8 @@ pub const fn max_wait() -> std::time::Duration {
     std::time::Duration::MAX
 }
 
-/// Returns the limit that `PGOUTBOX_MAX_WAIT_MS` puts on waits, for tests that would otherwise wait up to a minute for a
-/// backoff or a periodic check.
+/// Returns the limit that `PGOUTBOX_MAX_WAIT_MS` puts on waits, for tests that would otherwise wait
+/// up to a minute for a backoff or a periodic check.
 #[cfg(feature = "sabotage")]
 pub fn max_wait() -> std::time::Duration {
     static LIMIT: std::sync::LazyLock<Option<u64>> =
@@ -244,8 +284,8 @@ pub fn retires_topics_eagerly() -> bool {
     IS_COMPILED_IN && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
 }
 
-/// Returns the interval in `PGOUTBOX_RESIZE_MS`, at which a Kafka sink resizes its producer pool regardless of the load
-/// and the pool's size limit. It is always `None` in a release.
+/// Returns the interval in `PGOUTBOX_RESIZE_MS`, at which a Kafka sink resizes its producer pool
+/// regardless of the load and the pool's size limit. It is always `None` in a release.
 pub fn resize_interval() -> Option<std::time::Duration> {
     static INTERVAL: std::sync::LazyLock<Option<u64>> =
         std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_RESIZE_MS").ok()?.parse().ok());
@@ -258,7 +298,8 @@ thread_local! {
     pub static THREAD_FAULT: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 
-/// Returns whether `fault` is to be injected. [`THREAD_FAULT`] overrides `PGOUTBOX_SABOTAGE`, which is read only once.
+/// Returns whether `fault` is to be injected. [`THREAD_FAULT`] overrides `PGOUTBOX_SABOTAGE`, which
+/// is read only once.
 #[cfg(feature = "sabotage")]
 pub fn active(fault: Fault) -> bool {
     static PROCESS_FAULT: std::sync::OnceLock<Option<Fault>> = std::sync::OnceLock::new();

@@ -1,6 +1,7 @@
 //! Builds the shell commands that are printed for an operator to paste.
 //!
-//! Their arguments can come from outbox rows, so a command is always built from a list of words, never by formatting.
+//! Their arguments can come from outbox rows, so a command is always built from a list of words,
+//! never by formatting.
 
 use std::borrow::Cow;
 
@@ -14,7 +15,8 @@ pub fn command<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> String {
     quoted.join(" ")
 }
 
-/// Quotes `word` in the simplest safe way: not at all, in single quotes, or as `"$(printf '…')"` with octal escapes.
+/// Quotes `word` in the simplest safe way: not at all, in single quotes, or as `"$(printf '…')"`
+/// with octal escapes.
 fn quote(word: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%=,+".contains(c);
     // zsh expands a leading `=`.
@@ -26,9 +28,10 @@ fn quote(word: &str) -> Cow<'_, str> {
         return Cow::Owned(format!("'{word}'"));
     }
 
-    // A terminal interprets control characters even inside quotes, so `printf` has to produce them. It also produces single
-    // quotes, because the usual `'\''` is unsafe: a JSON log doubles the backslash, and a command that is copied from the
-    // log would then execute the rest of the word.
+    // A terminal interprets control characters even inside quotes, so `printf` has to produce them.
+    // It also produces single quotes, because the usual `'\''` is unsafe: a JSON log doubles
+    // the backslash, and a command that is copied from the log would then execute the rest of
+    // the word.
     //
     // Command substitution strips trailing newlines, so those are appended in single quotes.
     let (body, newlines) = word.split_at(word.trim_end_matches('\n').len());

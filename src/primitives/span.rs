@@ -1,5 +1,6 @@
-//! Carries finished OpenTelemetry spans from the core to the exporter, as plain records in a bounded queue. It also parses
-//! the W3C `traceparent` header, which links such a span to the application's trace.
+//! Carries finished OpenTelemetry spans from the core to the exporter, as plain records in a
+//! bounded queue. It also parses the W3C `traceparent` header, which links such a span to the
+//! application's trace.
 
 #![cfg_attr(
     not(feature = "otel"),
@@ -22,8 +23,9 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
-    /// Parses `VERSION-TRACE_ID-SPAN_ID-FLAGS`. The fields have 2, 32, 16 and 2 lowercase hexadecimal digits, which makes
-    /// 55 bytes with the dashes. Returns `None` if `text` is invalid under W3C Trace Context.
+    /// Parses `VERSION-TRACE_ID-SPAN_ID-FLAGS`. The fields have 2, 32, 16 and 2 lowercase
+    /// hexadecimal digits, which makes 55 bytes with the dashes. Returns `None` if `text` is
+    /// invalid under W3C Trace Context.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (fixed, rest) = text.split_first_chunk::<55>()?;
         let hex_field =
@@ -42,24 +44,24 @@ impl TraceParent {
     }
 }
 
-/// Parses up to 32 lowercase hexadecimal digits. It avoids a branch per digit, which would mostly be mispredicted because
-/// IDs are random.
+/// Parses up to 32 lowercase hexadecimal digits. It avoids a branch per digit, which would mostly
+/// be mispredicted because IDs are random.
 fn parse_lowercase_hex(digits: &[u8]) -> Option<u128> {
     let mut number = 0_u128;
     let mut is_valid = true;
     for digit in digits {
         let is_a_to_f = digit.wrapping_sub(b'a') < 6;
         is_valid &= digit.is_ascii_digit() | is_a_to_f;
-        // In ASCII, the low four bits are 0 to 9 for a decimal digit, and 1 to 6 for `a` to `f`. Only the letters have
-        // bit 6 set, so only they get 9 added.
+        // In ASCII, the low four bits are 0 to 9 for a decimal digit, and 1 to 6 for `a` to `f`.
+        // Only the letters have bit 6 set, so only they get 9 added.
         let digit_value = (digit & 15) + 9 * (digit >> 6);
         number = number << 4 | u128::from(digit_value);
     }
     is_valid.then_some(number)
 }
 
-/// The span of one event, from its commit to the sink's answer. It copies what it needs, so that a queued span does not
-/// keep the event's read buffer alive.
+/// The span of one event, from its commit to the sink's answer. It copies what it needs, so that a
+/// queued span does not keep the event's read buffer alive.
 #[derive(Debug)]
 pub struct SendSpan {
     /// The application's span, which becomes the parent of this one.
@@ -71,8 +73,8 @@ pub struct SendSpan {
     /// The value of the OpenTelemetry attribute `messaging.system`, such as `kafka`.
     pub system: &'static str,
     pub destination: Arc<str>,
-    /// The route's template for the destination. If the destination contains a key or an ID, the span is named after the
-    /// template, which keeps the number of span names small.
+    /// The route's template for the destination. If the destination contains a key or an ID, the
+    /// span is named after the template, which keeps the number of span names small.
     pub template: Option<Arc<str>>,
     /// The RabbitMQ routing key.
     pub routing_key: Option<Arc<str>>,
@@ -93,8 +95,8 @@ pub struct SpanQueue {
 }
 
 impl SpanQueue {
-    /// Builds and queues a span if both its parent and the sampler select it. It never blocks: if the queue is full, the span
-    /// is dropped and counted.
+    /// Builds and queues a span if both its parent and the sampler select it. It never blocks: if
+    /// the queue is full, the span is dropped and counted.
     pub fn offer(&self, parent: TraceParent, build_span: impl FnOnce() -> SendSpan) {
         if parent.is_sampled
             && (self.sampler)(parent.trace_id)

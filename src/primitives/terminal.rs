@@ -1,19 +1,22 @@
-//! Prepares text for a terminal. It escapes the characters with which untrusted text could control the terminal, and
-//! shortens text to fit into a line.
+//! Prepares text for a terminal. It escapes the characters with which untrusted text could control
+//! the terminal, and shortens text to fit into a line.
 
 use std::borrow::Cow;
 use std::io;
 
-/// Whether a terminal or a parser may act on `c` instead of showing it: control characters, line separators,
-/// bidirectional overrides, the byte order mark and the noncharacters that YAML forbids.
+/// Whether a terminal or a parser may act on `c` instead of showing it: control characters, line
+/// separators, bidirectional overrides, the byte order mark and the noncharacters that YAML
+/// forbids.
 pub fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// Puts `text` on one line, by writing each unprintable character in JSON's notation, such as `\n` or `\u001b`.
+/// Puts `text` on one line, by writing each unprintable character in JSON's notation, such as `\n`
+/// or `\u001b`.
 ///
-/// Backslashes are not escaped, so a quoted shell command is unchanged, and a JSON document keeps its meaning.
+/// Backslashes are not escaped, so a quoted shell command is unchanged, and a JSON document keeps
+/// its meaning.
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unprintable) {
         return Cow::Borrowed(text);
@@ -43,7 +46,8 @@ pub fn terminal_size() -> (usize, usize) {
     (unlimited_if_zero(size.ws_col), unlimited_if_zero(size.ws_row))
 }
 
-/// Shortens `text` to at most `columns` characters. If anything is removed, the last character is `…`.
+/// Shortens `text` to at most `columns` characters. If anything is removed, the last character is
+/// `…`.
 pub fn truncate_with_ellipsis(text: &str, columns: usize) -> String {
     let fits = text.chars().nth(columns).is_none();
     if fits {
@@ -76,7 +80,8 @@ mod tests {
         assert_eq!(escape_lines("a\u{1b}\nb\n"), "a\\u001b\nb\n");
     }
 
-    // `special_text` generates text with characters that need escaping. Every run tests the same 512 cases.
+    // `special_text` generates text with characters that need escaping. Every run tests the same
+    // 512 cases.
     proptest! {
         #![proptest_config(special_text::fixed_seed_config(512))]
 

@@ -1,5 +1,5 @@
-//! Defines the wall-clock timestamp of messages, JSON output and stored state. It is in UTC, has microsecond precision, and
-//! is written in RFC 3339 format.
+//! Defines the wall-clock timestamp of messages, JSON output and stored state. It is in UTC, has
+//! microsecond precision, and is written in RFC 3339 format.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,8 +10,9 @@ use time::format_description::well_known::Rfc3339;
 
 /// A point in time: microseconds since 1970-01-01T00:00:00Z.
 ///
-/// `Display` and JSON give `2026-01-02T03:04:05.000006Z`. The fraction always has six digits, so that the strings sort
-/// chronologically. A time outside the years -9999 to 9999 is written as its number of microseconds.
+/// `Display` and JSON give `2026-01-02T03:04:05.000006Z`. The fraction always has six digits, so
+/// that the strings sort chronologically. A time outside the years -9999 to 9999 is written as its
+/// number of microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(i64);
 
@@ -33,14 +34,15 @@ impl Timestamp {
         Self(self.0.saturating_add(micros))
     }
 
-    /// Returns the seconds from `earlier` to `self`. The result is zero if `earlier` is in fact later, which can happen when
-    /// the clocks of two machines differ.
+    /// Returns the seconds from `earlier` to `self`. The result is zero if `earlier` is in fact
+    /// later, which can happen when the clocks of two machines differ.
     pub fn seconds_since(self, earlier: Self) -> f64 {
         let micros = u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0);
         Duration::from_micros(micros).as_secs_f64()
     }
 
-    /// Formats the time as `10:41 UTC`, or as `2026-01-02 10:41 UTC` if its date is not that of `now`.
+    /// Formats the time as `10:41 UTC`, or as `2026-01-02 10:41 UTC` if its date is not that of
+    /// `now`.
     pub fn format_to_minute(self, now: Self) -> String {
         let time = self.to_string();
         let now = now.to_string();

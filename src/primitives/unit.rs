@@ -1,9 +1,10 @@
-//! Parses and formats durations (`30s`), sizes (`8MiB`) and counts, so that the configuration, the command line and all
-//! messages use the same notation. It also decodes hexadecimal bytes.
+//! Parses and formats durations (`30s`), sizes (`8MiB`) and counts, so that the configuration, the
+//! command line and all messages use the same notation. It also decodes hexadecimal bytes.
 
 use std::time::Duration;
 
-/// The space-separated spellings of each time unit, and its length in milliseconds. The largest unit comes first.
+/// The space-separated spellings of each time unit, and its length in milliseconds. The largest
+/// unit comes first.
 const TIME_UNITS: [(&str, u64); 5] = [
     ("d day days", 86_400_000),
     ("h hr hour hours", 3_600_000),
@@ -12,8 +13,8 @@ const TIME_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// The space-separated, lowercase spellings of each size unit, and its number of bytes. A bare `M` is not accepted,
-/// because it is decimal in Kubernetes and binary in Java.
+/// The space-separated, lowercase spellings of each size unit, and its number of bytes. A bare `M`
+/// is not accepted, because it is decimal in Kubernetes and binary in Java.
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("b", 1),
     ("kb", 1000),
@@ -26,9 +27,11 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("tib ti", 1 << 40),
 ];
 
-/// Parses a duration such as `250ms`, `1min`, `1.5h` or `1m30s`. Every number needs a unit, and the units must descend.
+/// Parses a duration such as `250ms`, `1min`, `1.5h` or `1m30s`. Every number needs a unit, and the
+/// units must descend.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    // Each search continues where the previous one ended, which rejects repeated and ascending units.
+    // Each search continues where the previous one ended, which rejects repeated and ascending
+    // units.
     let mut remaining_units = TIME_UNITS.iter();
     let mut millis = 0_u64;
     let mut rest = text;
@@ -45,7 +48,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are case-insensitive.
+/// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are
+/// case-insensitive.
 pub fn parse_bytes(text: &str) -> Option<usize> {
     let (number, unit) = split_while(text, is_numeric);
     let unit = if unit.is_empty() { "b" } else { unit };
@@ -58,16 +62,19 @@ fn is_numeric(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
-/// Splits `text` into the longest prefix whose characters satisfy `predicate`, and the rest without its leading spaces.
+/// Splits `text` into the longest prefix whose characters satisfy `predicate`, and the rest without
+/// its leading spaces.
 fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
     let (head, tail) = text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()));
     (head, tail.trim_start())
 }
 
-/// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid or overflows.
+/// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid
+/// or overflows.
 ///
-/// At most two decimal places are accepted, because `1.000` means a thousand in some locales. If `unit_size` is 1, the
-/// number must be whole, because the result cannot express a fraction of a byte or of a millisecond.
+/// At most two decimal places are accepted, because `1.000` means a thousand in some locales. If
+/// `unit_size` is 1, the number must be whole, because the result cannot express a fraction of a
+/// byte or of a millisecond.
 fn parse_and_multiply(number: &str, unit_size: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),
@@ -87,7 +94,8 @@ pub fn parse_hex([high, low]: [u8; 2]) -> Option<u8> {
     u8::try_from(digit(high)? << 4 | digit(low)?).ok()
 }
 
-/// Formats a size in the largest unit that does not exceed it, with at most one decimal place: `512B`, `1.5GiB`.
+/// Formats a size in the largest unit that does not exceed it, with at most one decimal place:
+/// `512B`, `1.5GiB`.
 pub fn show_bytes(bytes: f64) -> String {
     let units = [(1_073_741_824.0, "GiB"), (1_048_576.0, "MiB"), (1024.0, "KiB")];
     match units.into_iter().find(|(size, _)| bytes.abs() >= *size) {

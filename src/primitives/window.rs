@@ -1,14 +1,15 @@
 //! Implements the window, which limits the memory of the events that are read but not settled.
 //!
-//! A source reserves space before it allocates a read buffer, so the limit holds at every moment. The window counts whole
-//! buffers and not events: an event is a slice of the buffer that it was read into, so even one small unsettled event
-//! keeps that whole buffer alive.
+//! A source reserves space before it allocates a read buffer, so the limit holds at every moment.
+//! The window counts whole buffers and not events: an event is a slice of the buffer that it was
+//! read into, so even one small unsettled event keeps that whole buffer alive.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Space is reserved in multiples of this size, so that the semaphore's 32-bit permit counts suffice.
+/// Space is reserved in multiples of this size, so that the semaphore's 32-bit permit counts
+/// suffice.
 const BYTES_PER_PERMIT: usize = 1024;
 
 /// A memory budget from which space is reserved. Clones are cheap, and share the budget.
@@ -18,7 +19,8 @@ pub struct Window {
     total_permits: u32,
 }
 
-/// Reserved space in a window, which is released when the last clone is dropped. The default value reserves nothing.
+/// Reserved space in a window, which is released when the last clone is dropped. The default value
+/// reserves nothing.
 #[derive(Clone, Debug, Default)]
 pub struct WindowReservation {
     #[expect(dead_code, reason = "held for what its drop does")]
@@ -31,8 +33,8 @@ impl Window {
         Self { semaphore: Arc::new(Semaphore::new(total_permits as usize)), total_permits }
     }
 
-    /// Reserves `bytes`, or returns `None` if there is no room. A request larger than the window reserves the whole window,
-    /// because it could otherwise never succeed.
+    /// Reserves `bytes`, or returns `None` if there is no room. A request larger than the window
+    /// reserves the whole window, because it could otherwise never succeed.
     pub fn try_reserve(&self, bytes: usize) -> Option<WindowReservation> {
         let semaphore = Arc::clone(&self.semaphore);
         let permit =
@@ -40,7 +42,8 @@ impl Window {
         Some(WindowReservation { permit: Some(Arc::new(permit)) })
     }
 
-    /// Waits until there is room for `bytes`. It does not keep the space, so a later reservation can still fail.
+    /// Waits until there is room for `bytes`. It does not keep the space, so a later reservation
+    /// can still fail.
     pub async fn wait_for_room(&self, bytes: usize) {
         // The semaphore is never closed, so this cannot fail.
         drop(self.semaphore.acquire_many(permits_for(bytes).min(self.total_permits)).await);

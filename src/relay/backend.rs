@@ -1,7 +1,8 @@
 //! Defines the contract through which the supervisor opens a database's stream of events.
 //!
-//! The supervisor first calls [`Backend::preflight`]. It then calls [`Backend::open`] for each session, which returns either
-//! the stream or the instruction to stand by. If the source fails, [`Backend::close_failed_source`] explains why.
+//! The supervisor first calls [`Backend::preflight`]. It then calls [`Backend::open`] for each
+//! session, which returns either the stream or the instruction to stand by. If the source fails,
+//! [`Backend::close_failed_source`] explains why.
 
 use std::sync::Arc;
 
@@ -24,42 +25,51 @@ use crate::primitives::window::Window;
 pub trait Backend {
     type Source: Source;
 
-    /// Returns the name under which the server tracks the read position, such as a replication slot's, for the status to show.
+    /// Returns the name under which the server tracks the read position, such as a replication
+    /// slot's, for the status to show.
     fn cursor_name(&self) -> Option<String>;
 
-    /// Returns the channel on which this backend reports the paused sinks. The default suits a backend that cannot store pauses.
+    /// Returns the channel on which this backend reports the paused sinks. The default suits a
+    /// backend that cannot store pauses.
     ///
-    /// The backend sets the pauses in [`Backend::preflight`] and [`Backend::check_reload`], so that a paused sink needs no broker.
-    /// It sets them again in [`Backend::open`] once it owns the stream, and whenever they change, also while it stands by.
+    /// The backend sets the pauses in [`Backend::preflight`] and [`Backend::check_reload`], so that
+    /// a paused sink needs no broker. It sets them again in [`Backend::open`] once it owns the
+    /// stream, and whenever they change, also while it stands by.
     fn pause_channel(&self) -> PauseChannel {
         PauseChannel::default()
     }
 
-    /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
+    /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a
+    /// start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
-    /// Checks that [`Backend::open`] would succeed once the running relay has stopped. A backend overrides this if its preflight
-    /// leaves something for `open` to find out, which in a reload would be too late.
+    /// Checks that [`Backend::open`] would succeed once the running relay has stopped. A backend
+    /// overrides this if its preflight leaves something for `open` to find out, which in a
+    /// reload would be too late.
     async fn check_reload(&self, config: &Config) -> Result<(), Failure> {
         self.preflight(config).await.map(drop)
     }
 
-    /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
+    /// Returns whether no process is reading the stream, and the server retains more WAL for it
+    /// than `wal_budget` allows.
     ///
-    /// A relay whose only sink cannot connect normally leaves the stream to another instance. If this returns `true`, it starts
-    /// anyway, so that it can park events and release the WAL. The default suits a database that retains no log for the relay.
+    /// A relay whose only sink cannot connect normally leaves the stream to another instance. If
+    /// this returns `true`, it starts anyway, so that it can park events and release the WAL.
+    /// The default suits a database that retains no log for the relay.
     async fn is_over_budget(&self, _config: &Config) -> Result<bool, Failure> {
         Ok(false)
     }
 
-    /// Takes ownership of the stream, and fences the previous owner, which can then no longer write to the store. This method
-    /// may wait for that owner to release the stream. It is cancel-safe.
+    /// Takes ownership of the stream, and fences the previous owner, which can then no longer write
+    /// to the store. This method may wait for that owner to release the stream. It is
+    /// cancel-safe.
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
 
     /// Closes a source that has ended with `failure`. `settled` says how far the session had come.
     ///
-    /// Returns the failure to report, which is `failure` itself unless the backend finds a better explanation. The second value
-    /// is set if the next session is likely to fail at the same position.
+    /// Returns the failure to report, which is `failure` itself unless the backend finds a better
+    /// explanation. The second value is set if the next session is likely to fail at the same
+    /// position.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -85,7 +95,8 @@ pub enum Notice {
     Warning { message: String, fix: Option<String> },
 }
 
-/// The relay's resources that [`Backend::open`] may use. `S` is the type of the configuration's `source` section.
+/// The relay's resources that [`Backend::open`] may use. `S` is the type of the configuration's
+/// `source` section.
 #[derive(Debug)]
 pub struct OpenContext<'a, S = SourceConfig> {
     pub config: &'a Config<S>,
@@ -94,11 +105,13 @@ pub struct OpenContext<'a, S = SourceConfig> {
     pub metrics: &'a Arc<Metrics>,
     /// Records the recent history that the web UI shows, such as the activity log.
     pub journal: &'a Journal,
-    /// Whether the relay is still halted by a [`RecurringFailure`] of an earlier session, because no session has read past its
-    /// position since. The status should then keep showing the halt, and not a normal start.
+    /// Whether the relay is still halted by a [`RecurringFailure`] of an earlier session, because
+    /// no session has read past its position since. The status should then keep showing the
+    /// halt, and not a normal start.
     pub has_recurring_failure: bool,
-    /// While `open` waits for another process to release the stream, it sends here the state that the status should show. It
-    /// sends [`State::Starting`] once this relay owns the stream and is preparing the session.
+    /// While `open` waits for another process to release the stream, it sends here the state that
+    /// the status should show. It sends [`State::Starting`] once this relay owns the stream
+    /// and is preparing the session.
     pub waiting_state: &'a watch::Sender<State>,
 }
 
@@ -145,18 +158,21 @@ impl<S> Opened<S> {
     }
 }
 
-/// An open stream. The relay exchanges batches, store jobs and resends with it through channels, which avoids dynamic
-/// dispatch for each event.
+/// An open stream. The relay exchanges batches, store jobs and resends with it through channels,
+/// which avoids dynamic dispatch for each event.
 #[derive(Debug)]
 pub struct Stream<S> {
     pub source: S,
-    /// The source's events, in order. The channel closes when the source fails, and [`Source::ended`] then returns the reason.
+    /// The source's events, in order. The channel closes when the source fails, and
+    /// [`Source::ended`] then returns the reason.
     pub batches: mpsc::Receiver<Batch>,
     /// The position at which the stream starts. All events up to it are settled.
     pub start: Position,
-    /// The handle for jobs on parked events and receipts. It is present if `storage` is [`Storage::Ready`].
+    /// The handle for jobs on parked events and receipts. It is present if `storage` is
+    /// [`Storage::Ready`].
     pub store: Option<Store>,
-    /// Says whether this stream can park events, and either what `store` initially holds or why it is absent.
+    /// Says whether this stream can park events, and either what `store` initially holds or why it
+    /// is absent.
     pub storage: Storage,
     /// The handle for resends, or `None` if this stream does not support them.
     pub resender: Option<Resender>,
@@ -167,15 +183,17 @@ pub struct Stream<S> {
 pub enum Storage {
     /// Events can be parked. The value describes what the store holds at the start of the session.
     Ready(StoreContent),
-    /// The stream ends with the process, as with a temporary replication slot. No later process could find its parked events,
-    /// so rejected events are held in memory. An operator's requests about parked events are answered with this failure.
+    /// The stream ends with the process, as with a temporary replication slot. No later process
+    /// could find its parked events, so rejected events are held in memory. An operator's
+    /// requests about parked events are answered with this failure.
     Ephemeral(Failure),
-    /// The stream outlives the process, but its store cannot be used until an operator fixes this failure. Rejected events
-    /// cannot be parked, so they halt the relay.
+    /// The stream outlives the process, but its store cannot be used until an operator fixes this
+    /// failure. Rejected events cannot be parked, so they halt the relay.
     Unavailable(Failure),
 }
 
-/// A failure that keeps the relay `halted` across reconnects, until a stream gets past the position where it occurred.
+/// A failure that keeps the relay `halted` across reconnects, until a stream gets past the position
+/// where it occurred.
 #[derive(Clone, Debug)]
 pub struct RecurringFailure {
     pub failure: Failure,

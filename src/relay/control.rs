@@ -1,12 +1,15 @@
-//! Carries an operator's requests about parked events and resends from the HTTP endpoint to the running session.
+//! Carries an operator's requests about parked events and resends from the HTTP endpoint to the
+//! running session.
 //!
-//! Only the relay knows which events are held in memory, and only the instance that owns the stream may write to the store.
-//! Commands such as `pgoutbox parked` therefore send a request, which the session handles between two batches.
+//! Only the relay knows which events are held in memory, and only the instance that owns the stream
+//! may write to the store. Commands such as `pgoutbox parked` therefore send a request, which the
+//! session handles between two batches.
 //!
-//! The session first *accepts* a request, and answers it later. A request that times out before it is accepted is never
-//! executed.
+//! The session first *accepts* a request, and answers it later. A request that times out before it
+//! is accepted is never executed.
 //!
-//! In the fixes of errors, `STATUS` and `PARKED_LIST` display as the commands `pgoutbox status` and `pgoutbox parked list`.
+//! In the fixes of errors, `STATUS` and `PARKED_LIST` display as the commands `pgoutbox status` and
+//! `pgoutbox parked list`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,14 +24,16 @@ use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Limits the time from sending a request to its answer. It is shorter than the time after which the HTTP endpoint closes a
-/// connection, so that the operator still receives the timeout as an error message.
+/// Limits the time from sending a request to its answer. It is shorter than the time after which
+/// the HTTP endpoint closes a connection, so that the operator still receives the timeout as an
+/// error message.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The capacity of the request channel. While it is full, further senders wait.
 const MAX_QUEUED_REQUESTS: usize = 4;
 
-/// How long to wait for [`RetryTimes`]. A session answers at its next timer tick, and a standby never does.
+/// How long to wait for [`RetryTimes`]. A session answers at its next timer tick, and a standby
+/// never does.
 const RETRY_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// When the waiting events at these places are expected to be retried.
@@ -38,8 +43,8 @@ pub type RetryTimes = BTreeMap<Place, Timestamp>;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ParkedRequest {
-    /// Write what the relay knows about undelivered events only in memory to the store, so that a command such as
-    /// `pgoutbox parked list`, which reads the store, is up to date.
+    /// Write what the relay knows about undelivered events only in memory to the store, so that a
+    /// command such as `pgoutbox parked list`, which reads the store, is up to date.
     Refresh,
     /// Retry the selected events immediately, without waiting for their backoff.
     Retry(ParkedFilter),
@@ -52,8 +57,8 @@ pub enum ParkedRequest {
     },
     /// Check the store for a resend that an operator has just submitted.
     Resend,
-    /// Count the events in memory that match the filter's event IDs and table. This changes nothing. `pgoutbox trace` uses it
-    /// to show whether an event is in flight or waiting.
+    /// Count the events in memory that match the filter's event IDs and table. This changes
+    /// nothing. `pgoutbox trace` uses it to show whether an event is in flight or waiting.
     Locate(ParkedFilter),
 }
 
@@ -61,15 +66,17 @@ pub enum ParkedRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ParkedAnswer {
-    /// The number of events that the request applied to. For `Locate`, it is the number of matching events in flight.
+    /// The number of events that the request applied to. For `Locate`, it is the number of
+    /// matching events in flight.
     pub events: u64,
     /// The number of ordering keys of those events. Each event without a key counts as one.
     pub keys: u64,
-    /// For `Skip`, the number of skipped events that were already sent without an acknowledgement. A broker may have stored
-    /// them, so consumers may receive them despite the skip.
+    /// For `Skip`, the number of skipped events that were already sent without an acknowledgement.
+    /// A broker may have stored them, so consumers may receive them despite the skip.
     #[serde(skip_serializing_if = "is_zero")]
     pub in_doubt: u64,
-    /// For `Locate`, the number of matching events that were rejected, or wait behind a rejected event.
+    /// For `Locate`, the number of matching events that were rejected, or wait behind a rejected
+    /// event.
     #[serde(skip_serializing_if = "is_zero")]
     pub waiting: u64,
 }
@@ -92,8 +99,8 @@ impl ParkedError {
         Self { error: failure.to_string(), fix: failure.known_fix().map(str::to_owned) }
     }
 
-    /// Converts the response back to a failure. The original class is not transmitted, so the failure is *definite*, which
-    /// means that it is not retried.
+    /// Converts the response back to a failure. The original class is not transmitted, so the
+    /// failure is *definite*, which means that it is not retried.
     pub fn into_failure(self) -> Failure {
         let failure = Failure::definite(self.error);
         match self.fix {
@@ -104,7 +111,8 @@ impl ParkedError {
 }
 
 impl ParkedRequest {
-    /// Rejects a request with an empty filter, which must not select all events by accident, and a skip without a reason.
+    /// Rejects a request with an empty filter, which must not select all events by accident, and a
+    /// skip without a reason.
     fn validate(&self) -> Result<(), Failure> {
         let filter = match self {
             Self::Refresh | Self::Resend => return Ok(()),
@@ -115,8 +123,8 @@ impl ParkedRequest {
                 .fix("select events with --id, --table, --key, --to or --cause, or use --all"));
         }
         match self {
-            // The skip commands that the relay suggests have `WHY` as a placeholder for the reason. Reject one that was copied
-            // without filling it in.
+            // The skip commands that the relay suggests have `WHY` as a placeholder for the reason.
+            // Reject one that was copied without filling it in.
             Self::Skip { reason, .. } if matches!(reason.trim(), "" | "WHY") => {
                 Err(Failure::configuration("a reason is required to skip events")
                     .fix("give a reason, such as `--reason 'test order'`"))
@@ -147,7 +155,8 @@ pub struct RequestReceiver {
     retry_queries: mpsc::Receiver<RetryQuery>,
 }
 
-/// Asks when the events at `places` are retried. It changes nothing, so it does not wait for a request in progress.
+/// Asks when the events at `places` are retried. It changes nothing, so it does not wait for a
+/// request in progress.
 #[derive(Debug)]
 struct RetryQuery {
     places: Vec<Place>,
@@ -158,7 +167,8 @@ struct RetryQuery {
 #[derive(Debug)]
 struct QueuedRequest {
     pending: PendingRequest,
-    /// Tells the sender that the relay has accepted the request. The sender closes this channel when it stops waiting.
+    /// Tells the sender that the relay has accepted the request. The sender closes this channel
+    /// when it stops waiting.
     accepted: oneshot::Sender<()>,
     /// The request must not begin after this time, even if the process was suspended until then.
     deadline: Instant,
@@ -174,7 +184,8 @@ impl RequestSender {
         )
     }
 
-    /// Asks when the events at `places` are retried. The result is empty if the relay does not answer in time.
+    /// Asks when the events at `places` are retried. The result is empty if the relay does not
+    /// answer in time.
     pub async fn retry_times(&self, mut places: Vec<Place>) -> RetryTimes {
         places.sort_unstable();
         let (answer, answer_receiver) = oneshot::channel();
@@ -190,8 +201,9 @@ impl RequestSender {
     ///
     /// # Errors
     ///
-    /// Fails if the request is invalid, if the relay answers with a failure, or if no answer arrives in time. A request that
-    /// the relay has not accepted by then, because it is not streaming, is never executed. An accepted one may still complete.
+    /// Fails if the request is invalid, if the relay answers with a failure, or if no answer
+    /// arrives in time. A request that the relay has not accepted by then, because it is not
+    /// streaming, is never executed. An accepted one may still complete.
     pub async fn send_request(&self, request: ParkedRequest) -> Result<ParkedAnswer, Failure> {
         self.send_request_until(request, Instant::now() + REQUEST_TIMEOUT).await
     }
@@ -213,8 +225,9 @@ impl RequestSender {
             (&mut accepted_receiver).await.ok()
         });
         let was_accepted = matches!(acceptance.await, Ok(Some(())));
-        // The relay may accept the request just as the timeout expires. Closing the channel before the final check settles
-        // that race: the request either was accepted already, or can no longer be.
+        // The relay may accept the request just as the timeout expires. Closing the channel before
+        // the final check settles that race: the request either was accepted already, or
+        // can no longer be.
         accepted_receiver.close();
         if !was_accepted && accepted_receiver.try_recv().is_err() {
             let message = "the relay is not streaming and cannot accept requests";
@@ -236,7 +249,8 @@ impl RequestSender {
 }
 
 impl RequestReceiver {
-    /// Answers the calls of [`RequestSender::retry_times`] that are waiting now. `look_up` receives sorted places.
+    /// Answers the calls of [`RequestSender::retry_times`] that are waiting now. `look_up` receives
+    /// sorted places.
     pub fn answer_retry_queries(&mut self, look_up: impl Fn(&[Place]) -> RetryTimes) {
         for _ in 0..self.retry_queries.len() {
             if let Ok(query) = self.retry_queries.try_recv()
@@ -247,12 +261,13 @@ impl RequestReceiver {
         }
     }
 
-    /// Accepts the next request whose sender is still waiting. Returns `None` once every [`RequestSender`] is dropped. This
-    /// method is cancel-safe.
+    /// Accepts the next request whose sender is still waiting. Returns `None` once every
+    /// [`RequestSender`] is dropped. This method is cancel-safe.
     pub async fn recv(&mut self) -> Option<PendingRequest> {
         loop {
             let QueuedRequest { pending, accepted, deadline } = self.requests.recv().await?;
-            // If the sender has stopped waiting, the operator no longer expects the request to run, so it is discarded.
+            // If the sender has stopped waiting, the operator no longer expects the request to run,
+            // so it is discarded.
             if Instant::now() < deadline && accepted.send(()).is_ok() {
                 return Some(pending);
             }
@@ -301,7 +316,8 @@ mod tests {
         let failure = sender.send_request(skip(everything(), "not needed")).await.unwrap_err();
         assert!(failure.to_string().contains("is not streaming"), "{failure}");
 
-        // The receiver passes over the skip. It accepts the next request, and drops it without an answer.
+        // The receiver passes over the skip. It accepts the next request, and drops it without an
+        // answer.
         let next = tokio::spawn(async move { sender.send_request(ParkedRequest::Refresh).await });
         assert_eq!(receiver.recv().await.unwrap().request, ParkedRequest::Refresh);
         let failure = next.await.unwrap().unwrap_err();

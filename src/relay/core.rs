@@ -1,16 +1,16 @@
 //! Implements the core: the relay's state machine for one session over one ordered stream.
 //!
-//! [`Core::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has to do. Nothing here
-//! waits, reads a clock or uses unseeded randomness, so the same inputs always give the same effects. Sink calls, counters
-//! and logs never block, and are made directly.
+//! [`Core::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has
+//! to do. Nothing here waits, reads a clock or uses unseeded randomness, so the same inputs always
+//! give the same effects. Sink calls, counters and logs never block, and are made directly.
 //!
 //! ```text
 //!  running ── stop, reopen or lost source ──▶ draining ── no work left, or grace period over ──▶ ended
 //!     └────────────────────────── a halt under `on_halt: exit` ──────────────────────────────────▶ ended
 //! ```
 //!
-//! A *draining* session stops reading, and waits for the work in flight. To *reopen* is to end the session, so that the next
-//! one reads again from the confirmed position.
+//! A *draining* session stops reading, and waits for the work in flight. To *reopen* is to end the
+//! session, so that the next one reads again from the confirmed position.
 //!
 //! The submodules share the following terms.
 //!
@@ -124,12 +124,13 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// The interval at which the driver must send [`Input::Tick`].
 pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the timeouts of waiting events are checked while the window is more than half full. Otherwise, they are checked
-/// on each tick.
+/// How often the timeouts of waiting events are checked while the window is more than half full.
+/// Otherwise, they are checked on each tick.
 const FAST_TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
 const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
-/// How long to wait for acknowledgements before reopening. It is short, because no new events are read in the meantime.
+/// How long to wait for acknowledgements before reopening. It is short, because no new events are
+/// read in the meantime.
 const REOPEN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -141,7 +142,8 @@ pub struct Core<'a> {
     parker: Parker,
     /// What the source reported about itself with the last tick.
     health: Health,
-    /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
+    /// The delivery outcomes that are collected from the sinks' reports. It is a field only to
+    /// reuse its allocations.
     outcomes: Outcomes,
     timeouts_checked_at: Instant,
     /// Estimates the age of the oldest unconfirmed event, for the sinks.
@@ -188,12 +190,14 @@ impl<'a> Core<'a> {
         match input {
             Input::SinkReports => self.on_sink_reports(),
             Input::Store(StoreAnswer::Fenced(failure)) => {
-                // Another instance has taken over. The failure is transient, because the next session simply stands by.
+                // Another instance has taken over. The failure is transient, because the next
+                // session simply stands by.
                 self.disconnect(Failure::transient(failure.to_string()));
             }
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
-            // The store's writes up to `position` are durable, so the events that they parked can be confirmed. This answer can
-            // arrive after the session has ended, so return before `advance`, which would send events.
+            // The store's writes up to `position` are durable, so the events that they parked can
+            // be confirmed. This answer can arrive after the session has ended, so
+            // return before `advance`, which would send events.
             Input::Store(StoreAnswer::Durable(position)) => {
                 self.cx.acks.on_durable(position);
                 self.confirm(effects);
@@ -212,8 +216,8 @@ impl<'a> Core<'a> {
                 self.drain(Drain::SourceLost(failure), LOST_SOURCE_GRACE, effects);
             }
             Input::Disconnect(failure) => self.disconnect(failure),
-            // This batch arrives after the session has ended. Its events are left for the next session, but the positions
-            // before its first event can still be confirmed.
+            // This batch arrives after the session has ended. Its events are left for the next
+            // session, but the positions before its first event can still be confirmed.
             Input::FinalBatch(batch) => {
                 self.intake.accept_positions(&mut self.cx, batch);
                 self.confirm(effects);
@@ -223,19 +227,20 @@ impl<'a> Core<'a> {
         self.advance(effects);
     }
 
-    /// Estimates the next retry of each waiting event at the sorted `places` that is the first of its key.
+    /// Estimates the next retry of each waiting event at the sorted `places` that is the first of
+    /// its key.
     pub fn retry_times(&self, places: &[Place]) -> RetryTimes {
         self.parker.queues().retry_times(places, self.cx.now)
     }
 
-    /// Sets the time at which this instance's ownership of the stream expires. Nothing is sent from then on, because another
-    /// instance may have taken over. `None` sets no limit.
+    /// Sets the time at which this instance's ownership of the stream expires. Nothing is sent from
+    /// then on, because another instance may have taken over. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
     }
 
-    /// Pauses the listed sinks and resumes all others, from the next step on. The driver must also call this before a session's
-    /// first step.
+    /// Pauses the listed sinks and resumes all others, from the next step on. The driver must also
+    /// call this before a session's first step.
     pub fn set_pauses(&mut self, pauses: &[PausedSink]) {
         self.parker.set_pauses(&mut self.cx, pauses);
     }
@@ -245,15 +250,17 @@ impl<'a> Core<'a> {
         self.cx.pipeline.dispatch.paused_sinks().all(dispatch::SinkDispatcher::is_drained)
     }
 
-    /// Returns whether the core can take another batch. It cannot while too many receipts await storing, or while the window has
-    /// its maximum number of events. The second limit does not apply to a lookahead, which keeps no events.
+    /// Returns whether the core can take another batch. It cannot while too many receipts await
+    /// storing, or while the window has its maximum number of events. The second limit does not
+    /// apply to a lookahead, which keeps no events.
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
             && !self.cx.receipts.is_full()
             && (self.is_looking_ahead() || !self.parker.is_at_event_limit(&self.cx))
     }
 
-    /// Returns whether a lookahead is under way. It discards the batches that it reads, so the next session must read them again.
+    /// Returns whether a lookahead is under way. It discards the batches that it reads, so the next
+    /// session must read them again.
     pub fn is_looking_ahead(&self) -> bool {
         self.intake.is_looking_ahead()
     }
@@ -293,20 +300,22 @@ impl<'a> Core<'a> {
         self.cx.acks.events_since_oldest_unsettled()
     }
 
-    /// Returns whether everything that the source has sent is settled. That is not so if events were discarded, as by a
-    /// lookahead, and left for the next session to read.
+    /// Returns whether everything that the source has sent is settled. That is not so if events
+    /// were discarded, as by a lookahead, and left for the next session to read.
     pub fn is_idle(&self) -> bool {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
 
-    /// Returns whether a confirmation waits only for its barrier, that is, for the write that parked its events to be durable.
-    /// The core learns of that from [`StoreAnswer::Durable`], or when the stream passes the write's position. After the session
-    /// has ended, the latter takes an [`Input::FinalBatch`].
+    /// Returns whether a confirmation waits only for its barrier, that is, for the write that
+    /// parked its events to be durable. The core learns of that from [`StoreAnswer::Durable`],
+    /// or when the stream passes the write's position. After the session has ended, the latter
+    /// takes an [`Input::FinalBatch`].
     pub fn awaits_barrier(&self) -> bool {
         self.cx.acks.awaits_barrier()
     }
 
-    /// Returns the settled position, and the receipts that must be stored before the next session may start there.
+    /// Returns the settled position, and the receipts that must be stored before the next session
+    /// may start there.
     pub fn resume_point(&self) -> (Position, Vec<ReceiptBatch>) {
         (self.settled_position(), self.cx.receipts.unrecorded().cloned().collect())
     }
@@ -331,7 +340,8 @@ impl<'a> Core<'a> {
     /// Collects the sinks' delivery reports, and settles or holds their events.
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
-        // `outcomes` has two lists that are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
+        // `outcomes` has two lists that are filled only on demand. A resend needs the individual
+        // acknowledgements, to report on its events.
         outcomes.collects_acks = cx.resending.reporter.needs_acks();
         // The accepting destinations are needed only while the parker has rejections to forget.
         outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
@@ -346,7 +356,8 @@ impl<'a> Core<'a> {
         parker.on_outcomes(cx, outcomes);
     }
 
-    /// Does the periodic work: checks the WAL budget and the timeouts, updates the status, and reopens the session if necessary.
+    /// Does the periodic work: checks the WAL budget and the timeouts, updates the status, and
+    /// reopens the session if necessary.
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
         self.parker.set_source_exhausted(health.is_exhausted);
         self.health = health;
@@ -373,8 +384,9 @@ impl<'a> Core<'a> {
         let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
         self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
 
-        // When a topic gains partitions, keys move to other lanes. To keep their order, the new lanes are used only after the
-        // session has drained, which `has_new_lanes` triggers below. This sabotage switches to them at once.
+        // When a topic gains partitions, keys move to other lanes. To keep their order, the new
+        // lanes are used only after the session has drained, which `has_new_lanes` triggers
+        // below. This sabotage switches to them at once.
         if sabotage::active(Fault::SwitchLanesEarly) {
             self.cx.pipeline.dispatch.apply_new_lanes();
         }
@@ -393,10 +405,12 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Starts or continues the lookahead. Returns whether the session must be reopened to read the discarded events again,
-    /// because the outage is over, or because the WAL budget now requires them to be parked.
+    /// Starts or continues the lookahead. Returns whether the session must be reopened to read the
+    /// discarded events again, because the outage is over, or because the WAL budget now
+    /// requires them to be parked.
     ///
-    /// It also tells the parker whether the session is *starved*: unable to read on until the held events are parked.
+    /// It also tells the parker whether the session is *starved*: unable to read on until the held
+    /// events are parked.
     fn look_ahead(&mut self) -> bool {
         let Self { cx, intake, parker, health, .. } = self;
         if !parker.is_outage(cx) {
@@ -404,17 +418,20 @@ impl<'a> Core<'a> {
             return intake.is_looking_ahead();
         }
 
-        // A lookahead confirms nothing, and so releases no WAL. Abandon it if the WAL budget now calls for parking all events in
-        // memory. `pressure` limits how often that happens, because each new session decodes the WAL again.
+        // A lookahead confirms nothing, and so releases no WAL. Abandon it if the WAL budget now
+        // calls for parking all events in memory. `pressure` limits how often that happens,
+        // because each new session decodes the WAL again.
         if intake.is_looking_ahead()
             && health.log.is_some_and(|log| cx.pipeline.pressure.try_abandon_lookahead(log))
         {
             return true;
         }
 
-        // If a probe finds a working destination, the held events must be parked to make room for its events. A lookahead is
-        // therefore useful only if they can be parked, which `can_make_room` checks. It is unnecessary if the window is about
-        // to be freed anyway: by parking for the WAL budget, or by parking dead letters, which happens even during an outage.
+        // If a probe finds a working destination, the held events must be parked to make room for
+        // its events. A lookahead is therefore useful only if they can be parked, which
+        // `can_make_room` checks. It is unnecessary if the window is about to be freed
+        // anyway: by parking for the WAL budget, or by parking dead letters, which happens even
+        // during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
         let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
@@ -427,14 +444,16 @@ impl<'a> Core<'a> {
         }
 
         let lookahead_needs_memory = intake.tick_lookahead(cx, parker);
-        // An exhausted source sends nothing until the held events are settled, so no event for a healthy destination can arrive.
+        // An exhausted source sends nothing until the held events are settled, so no event for a
+        // healthy destination can arrive.
         let held_events_block_source =
             may_probe && health.is_exhausted && !intake.is_looking_ahead();
         parker.set_starved(lookahead_needs_memory || held_events_block_source);
         false
     }
 
-    /// Handles the timeouts of held events, and releases the live events that have waited too long for a resend of their key.
+    /// Handles the timeouts of held events, and releases the live events that have waited too long
+    /// for a resend of their key.
     fn check_timeouts(&mut self) {
         self.timeouts_checked_at = self.cx.now.instant;
         self.parker.sweep(&mut self.cx);
@@ -444,7 +463,8 @@ impl<'a> Core<'a> {
 
     /// Stops reading, and gives events in flight up to `grace` to be acknowledged.
     fn drain(&mut self, reason: Drain, grace: Duration, effects: &mut Effects) {
-        // Live events no longer wait for resends, so that they can be delivered before the session ends.
+        // Live events no longer wait for resends, so that they can be delivered before the session
+        // ends.
         let held = self.cx.resending.release_all();
         self.parker.release_live(&mut self.cx, held);
         let unsettled = self.unsettled();
@@ -460,8 +480,8 @@ impl<'a> Core<'a> {
         self.cx.shutdown.begin(Drain::SourceLost(failure), self.cx.now.instant);
     }
 
-    /// Does the work that follows an input: starts the due retries, sends queued events, confirms, and decides when to wake up
-    /// and whether the session is over.
+    /// Does the work that follows an input: starts the due retries, sends queued events, confirms,
+    /// and decides when to wake up and whether the session is over.
     fn advance(&mut self, effects: &mut Effects) {
         let now = self.cx.now.instant;
         if now >= self.timeouts_checked_at + FAST_TIMEOUT_CHECK_INTERVAL
@@ -472,7 +492,8 @@ impl<'a> Core<'a> {
         self.parker.retry_due(&mut self.cx);
         self.parker.take_jobs(&mut effects.store_jobs);
 
-        // Send nothing once the source is lost or the ownership has expired. The next session reads the unsent events again.
+        // Send nothing once the source is lost or the ownership has expired. The next session reads
+        // the unsent events again.
         let load = self.current_load();
         let next_flush_at =
             if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
@@ -491,7 +512,8 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Classifies the current load, by which the dispatcher decides how long events may wait to form larger batches.
+    /// Classifies the current load, by which the dispatcher decides how long events may wait to
+    /// form larger batches.
     fn current_load(&self) -> Load {
         // Waiting would stall the shutdown, or the source if the window is filling up.
         let may_wait = self.is_running() && !self.parker.is_half_full(&self.cx);
@@ -502,7 +524,8 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Advances the settled position, and confirms it as far as the receipts are stored. It may add a job that stores more.
+    /// Advances the settled position, and confirms it as far as the receipts are stored. It may add
+    /// a job that stores more.
     fn confirm(&mut self, effects: &mut Effects) {
         self.cx.acks.advance();
         let settled = self.settled_position();
@@ -511,7 +534,8 @@ impl<'a> Core<'a> {
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
 
-        // Record how far the stream has been read by now. Such samples later show how long ago an unconfirmed event was read.
+        // Record how far the stream has been read by now. Such samples later show how long ago an
+        // unconfirmed event was read.
         let acks = &self.cx.acks;
         let sample = StreamSample {
             taken_at: now,
@@ -535,17 +559,20 @@ impl<'a> Core<'a> {
     /// Returns whether a draining session has no work left to wait for.
     fn is_drained(&self) -> bool {
         let has_pause = self.cx.pipeline.dispatch.paused_sinks().next().is_some();
-        // Paused events can fill the window, so that the open transaction cannot be read to its end. As long as any of the window's
-        // events can still be sent or parked, the conditions below keep the session waiting.
+        // Paused events can fill the window, so that the open transaction cannot be read to its
+        // end. As long as any of the window's events can still be sent or parked, the
+        // conditions below keep the session waiting.
         let is_stuck = has_pause && self.unsettled() > 0 && self.parker.is_window_full(&self.cx);
         let is_reading = self.intake.wants_changes(&self.cx) && !is_stuck;
-        // A paused event that is left in memory would make the next session repeat the later events of the other sinks.
+        // A paused event that is left in memory would make the next session repeat the later events
+        // of the other sinks.
         let parks_paused_events = has_pause && self.parker.evicts_paused_events(&self.cx);
         let is_writing = if self.cx.shutdown.is_stopping() || parks_paused_events {
             self.parker.has_pending_writes(&self.cx)
         } else {
-            // A new session follows, so wait only until the delivered events are removed from the store. That session would
-            // otherwise find them still parked, and send them again.
+            // A new session follows, so wait only until the delivered events are removed from the
+            // store. That session would otherwise find them still parked, and send them
+            // again.
             self.is_connected() && self.parker.queues().has_pending_removal()
         };
         let is_storing_receipts = self.is_connected() && !self.cx.receipts.is_idle();
@@ -566,12 +593,14 @@ impl<'a> Core<'a> {
             && !self.cx.pipeline.dispatch.sinks().any(is_sending)
     }
 
-    /// Returns the failure to exit with, if the relay is halted and configured with `on_halt: exit`.
+    /// Returns the failure to exit with, if the relay is halted and configured with `on_halt:
+    /// exit`.
     fn exit_reason(&self) -> Option<Failure> {
         if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
             return None;
         }
-        // Intake has a reason if the source itself has halted. Any other halt shows in the relay's state.
+        // Intake has a reason if the source itself has halted. Any other halt shows in the relay's
+        // state.
         if let Some(failure) = self.intake.halt_reason() {
             return Some(failure.clone());
         }

@@ -1,8 +1,11 @@
-//! Runs one session: turns channels and timers into inputs of the core, and carries out its effects.
+//! Runs one session: turns channels and timers into inputs of the core, and carries out its
+//! effects.
 //!
-//! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is left to the core.
+//! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is
+//! left to the core.
 //!
-//! Before a session ends, it *drains*: it waits until a deadline for the events that it has already read.
+//! Before a session ends, it *drains*: it waits until a deadline for the events that it has already
+//! read.
 
 use std::iter;
 use std::time::Duration;
@@ -29,7 +32,8 @@ use crate::primitives::failure::Failure;
 
 /// How long a server that is shutting down may keep streaming before the relay disconnects.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-/// How long a stopping relay waits for the source's final position, and for its last store writes to be durable.
+/// How long a stopping relay waits for the source's final position, and for its last store writes
+/// to be durable.
 const FINAL_POSITION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most batches that one step of the core takes before the sinks' reports are handled again.
 const BATCHES_PER_STEP: usize = 8;
@@ -50,15 +54,17 @@ pub(super) struct RelayChannels<'a> {
     pub(super) instances: &'a InstanceChannel,
 }
 
-/// How a session has ended, which tells the supervisor what to do next. `S` is the backend's source.
+/// How a session has ended, which tells the supervisor what to do next. `S` is the backend's
+/// source.
 #[derive(Debug)]
 pub(super) enum SessionOutcome<S> {
     /// The relay was asked to stop.
     Stopped,
     /// The session has closed cleanly, and the next one must start immediately.
     Reopen,
-    /// The source has failed. It is returned so that the backend can decide where the next session resumes. `settled` has the
-    /// position up to which all events are settled, and the receipts that must be stored before a session may start there.
+    /// The source has failed. It is returned so that the backend can decide where the next session
+    /// resumes. `settled` has the position up to which all events are settled, and the receipts
+    /// that must be stored before a session may start there.
     SourceLost { source: S, failure: Failure, settled: SettledProgress },
     /// The relay must exit with this failure.
     Exit(Failure),
@@ -80,21 +86,25 @@ pub(super) struct Driver<'a, S> {
     batches: mpsc::Receiver<Batch>,
     /// This is `None` if the backend cannot park events.
     store: Option<Store>,
-    /// The task that runs resends. It is `None` if the backend has none, and once the session drains.
+    /// The task that runs resends. It is `None` if the backend has none, and once the session
+    /// drains.
     resender: Option<Resender>,
-    /// The channel on which to send the core's answer to the operator's request in progress, if there is one.
+    /// The channel on which to send the core's answer to the operator's request in progress, if
+    /// there is one.
     requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
 }
 
 impl<'a, S: Source> Driver<'a, S> {
-    /// `pipeline` has the parts of the core that outlive a session, such as the sinks, the router and the window.
+    /// `pipeline` has the parts of the core that outlive a session, such as the sinks, the router
+    /// and the window.
     pub(super) fn new(
         pipeline: &'a mut Pipeline,
         sinks: &'a [(String, SinkConfig)],
         channels: RelayChannels<'a>,
         stream: Stream<S>,
     ) -> Self {
-        // `store` runs the jobs on parked events. `storage` says whether parking is possible, and what is already stored.
+        // `store` runs the jobs on parked events. `storage` says whether parking is possible, and
+        // what is already stored.
         let Stream { source, batches, start, store, storage, resender } = stream;
         let core = Core::new(pipeline, start, storage, Now::read());
         Self {
@@ -112,7 +122,8 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    /// Runs the session to its end. The source is then closed, or returned in the outcome if it has failed.
+    /// Runs the session to its end. The source is then closed, or returned in the outcome if it has
+    /// failed.
     pub(super) async fn run(mut self) -> SessionOutcome<S> {
         self.apply_pauses();
         let end = self.run_core().await;
@@ -142,9 +153,10 @@ impl<'a, S: Source> Driver<'a, S> {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let wake_at = self.effects.wake_at;
-            // The branches are in order of priority: inputs that free memory come before those that take it.
-            // `is_connected` means that the session has not lost its source. The core accepts a stop only once, requests one at a
-            // time, and batches only while it wants more events and has room for them.
+            // The branches are in order of priority: inputs that free memory come before those that
+            // take it. `is_connected` means that the session has not lost its source.
+            // The core accepts a stop only once, requests one at a time, and batches
+            // only while it wants more events and has room for them.
             tokio::select! {
                 biased;
                 () = self.channels.sink_reports.notified() => self.step(Input::SinkReports),
@@ -179,22 +191,26 @@ impl<'a, S: Source> Driver<'a, S> {
         self.core.set_pauses(&pauses.paused_sinks(self.sinks));
     }
 
-    /// Updates the liveness heartbeat, passes the pauses and the source's health to the core, and checks whether the source has ended.
+    /// Updates the liveness heartbeat, passes the pauses and the source's health to the core, and
+    /// checks whether the source has ended.
     async fn tick(&mut self) {
         let health = self.source.health();
-        // The heartbeat also covers the source's reader thread, whose loop count stops rising if it is stuck.
+        // The heartbeat also covers the source's reader thread, whose loop count stops rising if it
+        // is stuck.
         self.channels.liveness.beat_if_reader_advanced(health.reader_iterations);
         if self.pauses.has_changed().unwrap_or(false) {
             self.apply_pauses();
         }
         self.step(Input::Tick(health));
         self.channels.requests.answer_retry_queries(|places| self.core.retry_times(places));
-        // The step has published the status, so a command that sees this acknowledgement also finds its change there.
+        // The step has published the status, so a command that sees this acknowledgement also finds
+        // its change there.
         let drained_revision = self.core.are_paused_sinks_drained().then_some(self.pause_revision);
         self.channels.pause_channel.set_drained_revision(drained_revision);
 
-        // A failed source closes the batch channel. `run_core` does not poll that channel while the window is full, so it is
-        // checked here too. Any batches that are left in it for lack of room are read again by the next session.
+        // A failed source closes the batch channel. `run_core` does not poll that channel while the
+        // window is full, so it is checked here too. Any batches that are left in it for
+        // lack of room are read again by the next session.
         let has_more = !self.batches.is_empty() && self.core.accepts_batch();
         if self.batches.is_closed()
             && !has_more
@@ -209,12 +225,13 @@ impl<'a, S: Source> Driver<'a, S> {
     async fn step_with_batches(&mut self, first: Batch) {
         let ready = iter::from_fn(|| self.batches.try_recv().ok());
         let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
-        // This repeats `Self::step`, which cannot be called while `batches` borrows a field of `self`.
+        // This repeats `Self::step`, which cannot be called while `batches` borrows a field of
+        // `self`.
         self.core.set_owned_until(self.source.owned_until());
         self.core.step(Now::read(), Input::Batches(&mut batches), &mut self.effects);
         self.apply_effects();
-        // This task also handles the process's signals. During a backlog, a batch is always ready, so the loop must yield for a
-        // signal to be noticed.
+        // This task also handles the process's signals. During a backlog, a batch is always ready,
+        // so the loop must yield for a signal to be noticed.
         if !self.batches.is_empty() {
             yield_now().await;
         }
@@ -228,7 +245,8 @@ impl<'a, S: Source> Driver<'a, S> {
 
     /// Passes one input to the core, and carries out the effects.
     fn step(&mut self, input: Input<'_>) {
-        // The core must send nothing after this deadline, because another instance may own the stream by then.
+        // The core must send nothing after this deadline, because another instance may own the
+        // stream by then.
         self.core.set_owned_until(self.source.owned_until());
         self.core.step(Now::read(), input, &mut self.effects);
         self.apply_effects();
@@ -250,13 +268,15 @@ impl<'a, S: Source> Driver<'a, S> {
             drop(requester.send(reply));
         }
 
-        // The core sets this if an operator may have submitted a resend, which the resender must then look for.
+        // The core sets this if an operator may have submitted a resend, which the resender must
+        // then look for.
         let must_wake_resender = std::mem::take(&mut effects.wake_resender);
         if must_wake_resender && let Some(resender) = &self.resender {
             resender.wake();
         }
         if !self.core.is_running() {
-            // The session is draining. Dropping the handle ends the resender's task, and the next session resumes the resend.
+            // The session is draining. Dropping the handle ends the resender's task, and the next
+            // session resumes the resend.
             self.resender = None;
         }
 
@@ -265,18 +285,21 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    /// Confirms the final position, closes the source, and logs what will be redelivered. `reopens` is whether another
-    /// session follows immediately.
+    /// Confirms the final position, closes the source, and logs what will be redelivered. `reopens`
+    /// is whether another session follows immediately.
     async fn finish(mut self, reopens: bool) {
-        // `gap` is set if the stream may be missing events, for example because the publication omits a table.
+        // `gap` is set if the stream may be missing events, for example because the publication
+        // omits a table.
         let has_gap = self.source.health().gap.is_some();
         // This is how many events a restart would read again.
         let redeliveries = self.core.redeliveries();
-        // The core is idle if every event that the source has sent is settled, and none was left for the next session.
+        // The core is idle if every event that the source has sent is settled, and none was left
+        // for the next session.
         let is_idle = self.core.is_idle();
 
-        // `Source::close` only prepares the stop, and `Source::finish` below disconnects. `close` returns the last position that
-        // the source will still send. If there is none, the default of zero leaves no position to wait for.
+        // `Source::close` only prepares the stop, and `Source::finish` below disconnects. `close`
+        // returns the last position that the source will still send. If there is none, the
+        // default of zero leaves no position to wait for.
         let final_position = self.source.close().await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
@@ -321,11 +344,13 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    /// Confirms as much as possible after the session has ended. It waits for the source to send its `last` position, and for
-    /// the last parked events to be durable on the standbys, which is their barrier.
+    /// Confirms as much as possible after the session has ended. It waits for the source to send
+    /// its `last` position, and for the last parked events to be durable on the standbys, which
+    /// is their barrier.
     async fn confirm_up_to(&mut self, last: Position) {
-        // Waiting for `last` is useful only if the core is idle, because any unsettled event holds the position back. `FinalBatch` lets
-        // the core see the positions in a batch although it no longer delivers events.
+        // Waiting for `last` is useful only if the core is idle, because any unsettled event holds
+        // the position back. `FinalBatch` lets the core see the positions in a batch
+        // although it no longer delivers events.
         while (self.effects.confirm < last && self.core.is_idle()) || self.core.awaits_barrier() {
             let awaits_barrier = self.core.awaits_barrier();
             tokio::select! {

@@ -9,7 +9,8 @@
 //! Each instance describes itself in an [`InstanceEntry`]. A backend may store that entry, and pass
 //! in those of the others as the [`Roster`]. With one that does not, the roster stays empty.
 //!
-//! A *sink test* checks whether this instance can use its sinks. Its results determine the instance's [`Fitness`].
+//! A *sink test* checks whether this instance can use its sinks. Its results determine the
+//! instance's [`Fitness`].
 //!
 //! Nothing here decides who owns the stream. A missing or outdated entry can only make a report
 //! less accurate, or delay a takeover by the time for which an instance

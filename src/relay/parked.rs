@@ -1,11 +1,13 @@
-//! Defines the types in which the core, the backends' stores and the `parked` commands exchange parked events.
+//! Defines the types in which the core, the backends' stores and the `parked` commands exchange
+//! parked events.
 //!
 //! The parked events of one ordering key and sink form a *queue*, which is retried in order.
 //!
-//! An event is a table's row or a *logical message*, which `pg_logical_emit_message` writes. A message has an empty schema
-//! name, and its prefix serves as the table name.
+//! An event is a table's row or a *logical message*, which `pg_logical_emit_message` writes. A
+//! message has an empty schema name, and its prefix serves as the table name.
 //!
-//! The submodule `rerouting` recomputes the sink, destination and key of parked events under the current configuration.
+//! The submodule `rerouting` recomputes the sink, destination and key of parked events under the
+//! current configuration.
 
 mod rerouting;
 
@@ -27,8 +29,9 @@ pub struct Refusal {
     pub attempts: u32,
     pub first_failed_at: Timestamp,
     pub last_failed_at: Timestamp,
-    /// This is set if the event's route has made it a dead letter, which must still be sent to the route's dead-letter destination. The
-    /// other fields then describe the failures of that destination, and this one has the original failure.
+    /// This is set if the event's route has made it a dead letter, which must still be sent to the
+    /// route's dead-letter destination. The other fields then describe the failures of that
+    /// destination, and this one has the original failure.
     pub letter: Option<Box<PendingDeadLetter>>,
 }
 
@@ -43,7 +46,8 @@ pub struct PendingDeadLetter {
 }
 
 impl Refusal {
-    /// Returns why the event became a dead letter, or `None` unless it is waiting for its dead-letter destination.
+    /// Returns why the event became a dead letter, or `None` unless it is waiting for its
+    /// dead-letter destination.
     pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
         self.letter.as_ref().map(|it| &it.cause)
     }
@@ -53,12 +57,15 @@ impl Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ParkedState {
-    /// The event is retried until it is delivered, and the later events of its ordering key wait behind it.
+    /// The event is retried until it is delivered, and the later events of its ordering key wait
+    /// behind it.
     Parked,
-    /// The event was rejected, and its route's setting `refused: halt` forbids parking it. It stays unsettled in memory, and
-    /// holds back the confirmed position until an operator decides. The stored row is only a copy for the operator's commands.
+    /// The event was rejected, and its route's setting `refused: halt` forbids parking it. It stays
+    /// unsettled in memory, and holds back the confirmed position until an operator decides.
+    /// The stored row is only a copy for the operator's commands.
     Halted,
-    /// The event is a dead letter, and its key has continued. It is sent only at an operator's request.
+    /// The event is a dead letter, and its key has continued. It is sent only at an operator's
+    /// request.
     Dead,
     /// An operator has chosen not to send the event.
     Skipped,
@@ -87,18 +94,22 @@ pub struct ParkedEvent {
     pub sink: Option<String>,
     /// The topic, or the exchange with the routing key; empty if unknown.
     pub destination: String,
-    /// The parts of the ordering key as text, each `None` if it is NULL. The field is `None` for an event without a key.
+    /// The parts of the ordering key as text, each `None` if it is NULL. The field is `None` for
+    /// an event without a key.
     ///
-    /// An empty list means that the key is unknown, as in a logical message that cannot be parsed. Such an event could
-    /// belong to any key, so it is treated as belonging to every key of its table.
+    /// An empty list means that the key is unknown, as in a logical message that cannot be parsed.
+    /// Such an event could belong to any key, so it is treated as belonging to every key of
+    /// its table.
     pub key: Option<Vec<Option<Bytes>>>,
-    /// This is `None` for an event that has not failed, and only waits behind an earlier one of its key.
+    /// This is `None` for an event that has not failed, and only waits behind an earlier one of
+    /// its key.
     pub refusal: Option<Refusal>,
     pub state: ParkedState,
 }
 
 impl ParkedEvent {
-    /// Returns why the event became a dead letter, or `None` unless it is waiting for its dead-letter destination.
+    /// Returns why the event became a dead letter, or `None` unless it is waiting for its
+    /// dead-letter destination.
     pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
         self.refusal.as_ref()?.dead_letter_cause()
     }
@@ -113,7 +124,8 @@ pub struct ParkedQueueSummary {
     pub table: String,
     /// The ordering key, in the form of [`ParkedEvent::key`].
     pub key: Option<Vec<Option<Bytes>>>,
-    /// The place of the queue's first event. `refusal`, `destination` and `id` also describe that event.
+    /// The place of the queue's first event. `refusal`, `destination` and `id` also describe that
+    /// event.
     pub first: Place,
     pub refusal: Option<Refusal>,
     pub destination: String,
@@ -125,7 +137,8 @@ pub struct ParkedQueueSummary {
 /// The oldest events of a queue, loaded for a retry.
 #[derive(Clone, Debug)]
 pub struct ParkedPage {
-    /// The place of the queue's first event when the page was requested, which identifies the queue.
+    /// The place of the queue's first event when the page was requested, which identifies the
+    /// queue.
     pub first: Place,
     /// The events in order. The list is empty if they have been removed from the store meanwhile.
     pub events: Vec<ParkedEvent>,
@@ -133,15 +146,16 @@ pub struct ParkedPage {
     pub next: Option<Place>,
 }
 
-/// The number and size of the parked and dead events, which count towards the limits of the parking table.
+/// The number and size of the parked and dead events, which count towards the limits of the parking
+/// table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ParkedTotals {
     pub events: u64,
     pub bytes: u64,
 }
 
-/// Selects the events that an operator's command applies to. An event must meet every condition that is set. A filter
-/// without conditions selects nothing, unless `all` is set.
+/// Selects the events that an operator's command applies to. An event must meet every condition
+/// that is set. A filter without conditions selects nothing, unless `all` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ParkedFilter {
@@ -150,15 +164,18 @@ pub struct ParkedFilter {
     pub key: Option<String>,
     /// A sink, topic, exchange or routing key.
     pub to: Option<String>,
-    /// The error code of the event's own failure, compared case-insensitively. Events that only wait have no code.
+    /// The error code of the event's own failure, compared case-insensitively. Events that only
+    /// wait have no code.
     pub cause: Option<String>,
-    /// A table, with or without its schema, or a logical message prefix. A command sends the filter to the running relay, and
-    /// older relays reject this field as unknown, so it is serialized only if it is set.
+    /// A table, with or without its schema, or a logical message prefix. A command sends the
+    /// filter to the running relay, and older relays reject this field as unknown, so it is
+    /// serialized only if it is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub all: bool,
-    /// The events in the relay's memory that `ids` and `table` select. This field is not a condition. The store refuses a command whose
-    /// ID is ambiguous because it matches events of several tables. It cannot see the events in memory, so the core lists them here.
+    /// The events in the relay's memory that `ids` and `table` select. This field is not a
+    /// condition. The store refuses a command whose ID is ambiguous because it matches events
+    /// of several tables. It cannot see the events in memory, so the core lists them here.
     #[serde(skip)]
     pub held: Vec<EventName>,
 }
@@ -188,8 +205,8 @@ pub fn qualified_name(schema: &str, table: &str) -> String {
     if schema.is_empty() { table.to_owned() } else { format!("{schema}.{table}") }
 }
 
-/// Whether the advice that is printed with this failure may suggest skipping the event. It may only if the event itself is
-/// at fault, or no route matches it.
+/// Whether the advice that is printed with this failure may suggest skipping the event. It may only
+/// if the event itself is at fault, or no route matches it.
 pub fn may_skip(failure: &Failure) -> bool {
     failure.is_caused_by_event() || failure.error_code() == Some(UNMATCHED_CODE)
 }

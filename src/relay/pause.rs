@@ -1,12 +1,13 @@
-//! Defines the pauses with which an operator stops delivery to a sink, and the channel on which a backend passes them to its relay.
+//! Defines the pauses with which an operator stops delivery to a sink, and the channel on which a
+//! backend passes them to its relay.
 //!
 //! ```text
 //!  backend ── PauseChannel::set(pauses) ──▶ driver ── set_pauses ──▶ core
 //!          ◀─ PauseChannel::drained_revision ───┘
 //! ```
 //!
-//! The backend stores the pauses and decides when they expire. The relay sends nothing to a paused sink, but lets the events in
-//! flight finish.
+//! The backend stores the pauses and decides when they expire. The relay sends nothing to a paused
+//! sink, but lets the events in flight finish.
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -32,12 +33,14 @@ pub struct Pause {
     /// Who paused the sink.
     pub operator: String,
     pub since: Timestamp,
-    /// When the pause expires, by the database's clock. With `None`, it lasts until an operator resumes the sink.
+    /// When the pause expires, by the database's clock. With `None`, it lasts until an operator
+    /// resumes the sink.
     pub until: Option<Timestamp>,
 }
 
 impl Pause {
-    /// Returns a pause that identifies the sink `name`, or `None` if `sinks` lacks it. The caller fills in the other fields.
+    /// Returns a pause that identifies the sink `name`, or `None` if `sinks` lacks it. The caller
+    /// fills in the other fields.
     pub fn of_sink(name: &str, sinks: &[(String, SinkConfig)]) -> Option<Self> {
         let digest = address_digest(name, sinks)?;
         let mut other_sinks = Vec::new();
@@ -49,7 +52,8 @@ impl Pause {
         Some(Self { sink: name.to_owned(), address_digest: digest, other_sinks, ..Self::default() })
     }
 
-    /// Whether this pause covers the sink `name`. The address decides only if none of `sinks` has the stored name any more.
+    /// Whether this pause covers the sink `name`. The address decides only if none of `sinks` has
+    /// the stored name any more.
     pub fn applies_to(&self, name: &str, sinks: &[(String, SinkConfig)]) -> bool {
         if sinks.iter().any(|(configured, _)| *configured == self.sink) {
             return name == self.sink;
@@ -63,7 +67,8 @@ impl Pause {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Pauses {
-    /// Increases with each `pause` and `resume`, so that the command can wait until the relay has applied its change.
+    /// Increases with each `pause` and `resume`, so that the command can wait until the relay has
+    /// applied its change.
     pub revision: u64,
     pub pauses: Vec<Pause>,
 }
@@ -79,7 +84,8 @@ impl Pauses {
         self.pauses.retain(|pause| pause.until.is_none_or(|until| now < until));
     }
 
-    /// Lists those of `sinks` that are paused, under their current names. The caller fills in `is_drained`, `in_doubt` and `events`.
+    /// Lists those of `sinks` that are paused, under their current names. The caller fills in
+    /// `is_drained`, `in_doubt` and `events`.
     pub fn paused_sinks(&self, sinks: &[(String, SinkConfig)]) -> Vec<PausedSink> {
         let mut paused = Vec::new();
         for (name, _) in sinks {
@@ -110,9 +116,11 @@ pub struct PausedSink {
     pub until: Option<Timestamp>,
     /// Whether this instance has no event in flight to the sink.
     pub is_drained: bool,
-    /// The number of recently transmitted events that got no answer. The broker may still deliver them during the pause.
+    /// The number of recently transmitted events that got no answer. The broker may still deliver
+    /// them during the pause.
     pub in_doubt: u64,
-    /// The number of events that wait for the sink, in memory or parked. It leaves out those that the relay has not read yet.
+    /// The number of events that wait for the sink, in memory or parked. It leaves out those that
+    /// the relay has not read yet.
     pub events: u64,
 }
 
@@ -133,7 +141,8 @@ impl PausedSink {
     }
 }
 
-/// Carries the pauses from a backend to its relay, and the relay's acknowledgement back. Clones share one channel.
+/// Carries the pauses from a backend to its relay, and the relay's acknowledgement back. Clones
+/// share one channel.
 #[derive(Clone, Debug, Default)]
 pub struct PauseChannel {
     pauses: watch::Sender<Pauses>,
@@ -141,8 +150,8 @@ pub struct PauseChannel {
 }
 
 impl PauseChannel {
-    /// Replaces the pauses, whatever their revision. The backend leaves out expired pauses, and must not let an older read
-    /// overtake a newer one.
+    /// Replaces the pauses, whatever their revision. The backend leaves out expired pauses, and
+    /// must not let an older read overtake a newer one.
     pub fn set(&self, pauses: Pauses) {
         replace_if_different(&self.pauses, pauses);
     }
@@ -161,8 +170,9 @@ impl PauseChannel {
         self.pauses.subscribe()
     }
 
-    /// Watches the revision that the running session has applied, and whose paused sinks are all drained. The value is `None` while
-    /// a paused sink has events in flight, and between sessions.
+    /// Watches the revision that the running session has applied, and whose paused sinks are all
+    /// drained. The value is `None` while a paused sink has events in flight, and between
+    /// sessions.
     pub fn drained_revision(&self) -> watch::Receiver<Option<u64>> {
         self.drained_revision.subscribe()
     }
@@ -181,8 +191,8 @@ fn replace_if_different<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     });
 }
 
-/// Hashes the kind and the servers of the sink `name`. Credentials are left out, because they can be rotated during a pause.
-/// Digests are stored, so their computation must never change.
+/// Hashes the kind and the servers of the sink `name`. Credentials are left out, because they can
+/// be rotated during a pause. Digests are stored, so their computation must never change.
 fn address_digest(name: &str, sinks: &[(String, SinkConfig)]) -> Option<String> {
     let (_, sink) = sinks.iter().find(|(configured, _)| configured == name)?;
     let servers = Vec::from_iter(sink.server_addresses()).join(",");

@@ -1,7 +1,9 @@
-//! Packs receipts, the final outcomes of events, into the batches in which they are stored (docs/receipts.md).
+//! Packs receipts, the final outcomes of events, into the batches in which they are stored
+//! (docs/receipts.md).
 //!
-//! The core collects them in [`Receipts`], the store writes each [`ReceiptBatch`] as one row, and the audit reads them
-//! back. To keep receipts small, an event is identified by digests, and a batch stores each distinct outcome only once.
+//! The core collects them in [`Receipts`], the store writes each [`ReceiptBatch`] as one row, and
+//! the audit reads them back. To keep receipts small, an event is identified by digests, and a
+//! batch stores each distinct outcome only once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,12 +17,14 @@ use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The most events in one batch, which bounds the size of a stored row.
 const MAX_BATCH_EVENTS: usize = 4096;
-/// The multiplier of Fibonacci hashing, 2^64 divided by the golden ratio. It mixes a number into the top bits.
+/// The multiplier of Fibonacci hashing, 2^64 divided by the golden ratio. It mixes a number into
+/// the top bits.
 const FIBONACCI_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 /// The digest of an unknown creation time. No known time has this digest.
 const UNKNOWN_TIME_DIGEST: u16 = 0;
 
-/// Identifies an event within its table. The digests are stored, so their computation must never change.
+/// Identifies an event within its table. The digests are stored, so their computation must never
+/// change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReceiptKey {
     /// A digest of the event's ID.
@@ -49,7 +53,8 @@ pub enum FinalOutcome {
     Dropped,
     /// An operator has chosen not to send the event.
     Skipped,
-    /// The audit found a processed row without a receipt, and an operator has accepted that it is not sent.
+    /// The audit found a processed row without a receipt, and an operator has accepted that it is
+    /// not sent.
     Accepted,
 }
 
@@ -62,7 +67,8 @@ pub struct Disposition {
     /// A topic or an exchange.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<String>,
-    /// The Kafka cluster that acknowledged the event. Other sinks have none, and releases before 0.7.0 did not store it.
+    /// The Kafka cluster that acknowledged the event. Other sinks have none, and releases before
+    /// 0.7.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterIdentity>,
     /// The route, setting or operator that decided not to deliver the event.
@@ -86,7 +92,8 @@ pub struct Receipt {
 /// Receipts of one table.
 #[derive(Clone, Debug, Default)]
 pub struct ReceiptBatch {
-    /// The table's schema. It is empty for events from `pg_logical_emit_message`, whose `table` is the message prefix.
+    /// The table's schema. It is empty for events from `pg_logical_emit_message`, whose `table` is
+    /// the message prefix.
     pub schema: String,
     pub table: String,
     /// The oldest and the newest creation time; `None` unless every event has one.
@@ -97,7 +104,8 @@ pub struct ReceiptBatch {
     pub dispositions: Vec<Disposition>,
     /// The concatenated [`ReceiptKey::to_bytes`] of the events.
     pub keys: Vec<u8>,
-    /// The rest of each receipt, in the order of `keys`. An event has three or four unsigned LEB128 numbers:
+    /// The rest of each receipt, in the order of `keys`. An event has three or four unsigned
+    /// LEB128 numbers:
     ///
     /// 1. The index of its disposition.
     /// 2. The milliseconds since `settled_from`.
@@ -112,7 +120,8 @@ pub struct Receipts {
     batches: Vec<ReceiptBatch>,
     /// By schema and table name, the index of the batch that takes the table's next receipt.
     open: HashMap<(String, String), usize>,
-    /// The shape and batch index of the latest event. The next one usually has that shape, which saves a lookup in `open`.
+    /// The shape and batch index of the latest event. The next one usually has that shape, which
+    /// saves a lookup in `open`.
     latest: Option<(Arc<Shape>, usize)>,
     /// For each batch, a map from a disposition to its index in [`ReceiptBatch::dispositions`].
     indexes: Vec<foldhash::HashMap<Disposition, usize>>,
@@ -122,7 +131,8 @@ pub struct Receipts {
 
 impl<'a> EventIdentity<'a> {
     pub fn of(event: &'a OutboxEvent) -> Self {
-        // Despite its name, this is the row's creation time, from the column that was chosen for receipts.
+        // Despite its name, this is the row's creation time, from the column that was chosen for
+        // receipts.
         let created = event.receipt_time();
         Self { shape: &event.shape, id: event.text(Role::Id).unwrap_or_default(), created }
     }
@@ -132,7 +142,8 @@ impl ReceiptKey {
     /// The length of the stored form.
     pub const BYTES: usize = 10;
 
-    /// `id` is the text of the row's ID column. Trailing spaces do not count, because `char(n)` adds them.
+    /// `id` is the text of the row's ID column. Trailing spaces do not count, because `char(n)`
+    /// adds them.
     pub fn new(id: &[u8], created: Option<Timestamp>) -> Self {
         let length = id.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
         let time_digest = |created: Timestamp| {
@@ -146,8 +157,9 @@ impl ReceiptKey {
         }
     }
 
-    /// Whether both keys can belong to the same event. An unknown creation time matches any time, because one key may come
-    /// from the stream and the other from a query of the table, and either can lack that column.
+    /// Whether both keys can belong to the same event. An unknown creation time matches any time,
+    /// because one key may come from the stream and the other from a query of the table, and
+    /// either can lack that column.
     pub fn matches(self, other: Self) -> bool {
         let is_time_unknown =
             self.time_digest == UNKNOWN_TIME_DIGEST || other.time_digest == UNKNOWN_TIME_DIGEST;
@@ -228,7 +240,8 @@ impl Receipts {
         self.push(batch, ReceiptKey::new(id, created), created, disposition, settled_at, record);
     }
 
-    /// Adds a receipt for an event of which only the [`ReceiptKey`] and the creation time are known, and so no Kafka offset.
+    /// Adds a receipt for an event of which only the [`ReceiptKey`] and the creation time are
+    /// known, and so no Kafka offset.
     pub fn add_key(
         &mut self,
         (schema, table): (&str, &str),
@@ -253,7 +266,8 @@ impl Receipts {
         self.batches.get(batch).is_some_and(|it| !it.is_full())
     }
 
-    /// Returns the index of a batch of this table that has room, and starts a new batch if necessary.
+    /// Returns the index of a batch of this table that has room, and starts a new batch if
+    /// necessary.
     fn open_batch(&mut self, schema: &str, table: &str, settled_from: Timestamp) -> usize {
         let name = (schema.to_owned(), table.to_owned());
         if let Some(batch) = self.open.get(&name).filter(|batch| self.has_room(**batch)) {
@@ -282,7 +296,8 @@ impl Receipts {
             return;
         };
 
-        // Most batches have only one disposition, so comparing with the first usually saves the hash lookup.
+        // Most batches have only one disposition, so comparing with the first usually saves the
+        // hash lookup.
         let index = if batch.dispositions.first() == Some(disposition) {
             0
         } else if let Some(index) = indexes.get(disposition) {
@@ -312,7 +327,8 @@ impl Receipts {
     }
 }
 
-/// Appends a number in groups of 7 bits, lowest first. The top bit of a byte is set if another byte follows.
+/// Appends a number in groups of 7 bits, lowest first. The top bit of a byte is set if another byte
+/// follows.
 fn write_leb128(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();

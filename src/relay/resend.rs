@@ -1,14 +1,17 @@
-//! Defines the contract between the core and a backend's *resender*, which finds delivered events and has the core send
-//! them again. The resender gives [`ResendOrder`]s, and receives [`ResendReport`]s. Keys are hashes of ordering keys.
+//! Defines the contract between the core and a backend's *resender*, which finds delivered events
+//! and has the core send them again. The resender gives [`ResendOrder`]s, and receives
+//! [`ResendReport`]s. Keys are hashes of ordering keys.
 //!
-//! 1. The resender has the core *watch* some keys. Their [live](super::core) events are delivered as
-//!    usual, but also *noted*: the core keeps their IDs.
-//! 2. It submits the keys' old events in pages, and gets an outcome for each. A failure *pauses* the key: the core
-//!    withholds its later resent events until the resender resumes it.
-//! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest event arrives last.
+//! 1. The resender has the core *watch* some keys. Their [live](super::core) events are delivered
+//!    as usual, but also *noted*: the core keeps their IDs.
+//! 2. It submits the keys' old events in pages, and gets an outcome for each. A failure *pauses*
+//!    the key: the core withholds its later resent events until the resender resumes it.
+//! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest
+//!    event arrives last.
 //!
-//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to `MAX_ISOLATED_FAILING_KEYS` failing keys
-//! count as problems of those keys, rather than as an outage.
+//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to
+//! `MAX_ISOLATED_FAILING_KEYS` failing keys count as problems of those keys, rather than as an
+//! outage.
 
 mod attempts;
 
@@ -27,11 +30,12 @@ use crate::routing::ResendRedirect;
 
 const ORDER_QUEUE_CAPACITY: usize = 4;
 
-/// The capacity of the channel for [`ResendReport`]s. The core cannot wait for room, so the channel must never fill, and
-/// unused capacity takes no memory.
+/// The capacity of the channel for [`ResendReport`]s. The core cannot wait for room, so the channel
+/// must never fill, and unused capacity takes no memory.
 ///
-/// Between two orders, each watched key or event in flight causes at most 17 reports: one `Noted` or `Outcome`, and up to 16
-/// `LiveAck`s, which is the core's limit per key. The capacity therefore suffices for about 60,000 such keys and events.
+/// Between two orders, each watched key or event in flight causes at most 17 reports: one `Noted`
+/// or `Outcome`, and up to 16 `LiveAck`s, which is the core's limit per key. The capacity therefore
+/// suffices for about 60,000 such keys and events.
 pub const MAX_REPORTS: usize = 1 << 20;
 
 pub type ReportSender = mpsc::Sender<ResendReport>;
@@ -46,13 +50,15 @@ pub enum ResendOrder {
     Send(ResendPage),
 }
 
-/// Sets the watched keys. This replaces the previous watch, and withdraws the resent events that are still queued.
+/// Sets the watched keys. This replaces the previous watch, and withdraws the resent events that
+/// are still queued.
 #[derive(Debug)]
 pub struct WatchRequest {
     /// The ordering keys whose live events are noted.
     pub keys: Vec<u64>,
-    /// The incomplete keys, each with a destination that lacks its newest event. The core reports when that destination
-    /// next acknowledges a live event of the key, because the key is then up to date there.
+    /// The incomplete keys, each with a destination that lacks its newest event. The core reports
+    /// when that destination next acknowledges a live event of the key, because the key is
+    /// then up to date there.
     pub incomplete: Vec<(u64, String)>,
     pub reports: ReportSender,
     pub reply: oneshot::Sender<WatchedKeys>,
@@ -61,15 +67,18 @@ pub struct WatchRequest {
 /// The core's reply to a [`WatchRequest`].
 #[derive(Debug)]
 pub struct WatchedKeys {
-    /// The IDs of recently streamed transactions, whose events were sent although a query may not see their rows yet.
-    /// The resender waits until they are visible, so that it does not miss a key's newest event.
+    /// The IDs of recently streamed transactions, whose events were sent although a query may not
+    /// see their rows yet. The resender waits until they are visible, so that it does not miss
+    /// a key's newest event.
     pub recent_xids: Vec<u32>,
-    /// The watched keys that the resend must leave out, because they have held or parked events. A key is not listed if its
-    /// events only wait for an outage to end, or for their turn afterwards, because the resend can wait for that.
+    /// The watched keys that the resend must leave out, because they have held or parked events. A
+    /// key is not listed if its events only wait for an outage to end, or for their turn
+    /// afterwards, because the resend can wait for that.
     pub parked: HashSet<u64>,
 }
 
-/// The next events to resend, with the changes to their keys. The core applies the lists in the order of the fields.
+/// The next events to resend, with the changes to their keys. The core applies the lists in the
+/// order of the fields.
 #[derive(Debug, Default)]
 pub struct ResendPage {
     /// The time at which the operator requested the resend. Each event carries it in a header.
@@ -79,7 +88,8 @@ pub struct ResendPage {
     /// Keys to unpause before the events are sent.
     pub resumed: Vec<u64>,
     pub events: Vec<ResentEvent>,
-    /// Keys whose known rows have all been sent. Each gets a [`ResendReport::Noted`], and stays watched.
+    /// Keys whose known rows have all been sent. Each gets a [`ResendReport::Noted`], and stays
+    /// watched.
     pub ended: Vec<u64>,
     /// Keys that the resend is done with, which the core stops watching.
     pub finished: Vec<u64>,
@@ -90,21 +100,22 @@ pub struct ResentEvent {
     pub ticket: ResendTicket,
     pub event: OutboxEvent,
     pub transaction: Transaction,
-    /// Whether the resend has already failed for this event or its key. The event is then not sent, but only routed to
-    /// learn its destination, and reported as rejected.
+    /// Whether the resend has already failed for this event or its key. The event is then not
+    /// sent, but only routed to learn its destination, and reported as rejected.
     pub is_omitted: bool,
 }
 
-/// A message from the core to the resender. Reports arrive in the order in which the core observed their causes.
+/// A message from the core to the resender. Reports arrive in the order in which the core observed
+/// their causes.
 #[derive(Debug)]
 pub enum ResendReport {
     Outcome(ResendTicket, ResendOutcome),
-    /// Answers one key of [`ResendPage::ended`] with the events that were noted since its last such report, or with `None` if
-    /// there were too many to note. If they are few, the core briefly holds back the key's further live events, so that the
-    /// resender can catch up.
+    /// Answers one key of [`ResendPage::ended`] with the events that were noted since its last such
+    /// report, or with `None` if there were too many to note. If they are few, the core briefly
+    /// holds back the key's further live events, so that the resender can catch up.
     Noted(u64, Option<Vec<NotedEvent>>),
-    /// Gives a key and the name of a destination that has acknowledged a live event of that key. The destination thus has a
-    /// newer event than those resent so far.
+    /// Gives a key and the name of a destination that has acknowledged a live event of that key.
+    /// The destination thus has a newer event than those resent so far.
     LiveAck(u64, String),
 }
 
@@ -112,8 +123,8 @@ pub enum ResendReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotedEvent {
     pub id: String,
-    /// The transaction that must be visible before a query can find the row. It is `None` for a polled or backfilled event,
-    /// whose row is visible already.
+    /// The transaction that must be visible before a query can find the row. It is `None` for a
+    /// polled or backfilled event, whose row is visible already.
     pub xid: Option<u32>,
 }
 
@@ -126,16 +137,18 @@ pub struct ResendOutcome {
     pub may_have_arrived: bool,
     /// Whether the event's key is now paused.
     ///
-    /// A failed attempt pauses the key. A permanent rejection does so only if a receiver may discard duplicates. The pause then lets
-    /// the resender store the rejection before the key's later events are sent. Without that record, a restarted resend could send the
-    /// rejected event again, this time successfully. The receiver would discard the later events as duplicates, so the last event that
-    /// it keeps for the key would be an old one.
+    /// A failed attempt pauses the key. A permanent rejection does so only if a receiver may
+    /// discard duplicates. The pause then lets the resender store the rejection before the
+    /// key's later events are sent. Without that record, a restarted resend could send the
+    /// rejected event again, this time successfully. The receiver would discard the later events
+    /// as duplicates, so the last event that it keeps for the key would be an old one.
     pub pauses_key: bool,
 }
 
 #[derive(Clone, Debug)]
 pub enum ResendResult {
-    /// `concurrency` is how many keys the destination currently takes in parallel, if that is limited.
+    /// `concurrency` is how many keys the destination currently takes in parallel, if that is
+    /// limited.
     Acknowledged { concurrency: Option<usize> },
     /// The event is permanently rejected, so a retry would not help.
     Rejected(ResendRejection, Failure),
@@ -150,7 +163,8 @@ pub enum ResendResult {
 pub enum ResendRejection {
     /// The configuration drops or dead-letters such an event.
     Discarded,
-    /// The event does not match its current schema, although an earlier version may have accepted it.
+    /// The event does not match its current schema, although an earlier version may have accepted
+    /// it.
     SchemaViolation,
     Other,
 }
@@ -158,13 +172,16 @@ pub enum ResendRejection {
 #[derive(Clone, Debug)]
 pub struct FailedAttempt {
     pub failure: Failure,
-    /// When the destination was last known to work, if that is known. The resender uses it to tell a failing key from an outage.
+    /// When the destination was last known to work, if that is known. The resender uses it to tell
+    /// a failing key from an outage.
     pub healthy_at: Option<Instant>,
-    /// Whether the event was not sent at all, because its key or its destination has held or parked events.
+    /// Whether the event was not sent at all, because its key or its destination has held or
+    /// parked events.
     pub is_blocked: bool,
 }
 
-/// Logs that the event with this ID is not resent, and returns a line that says so in the resend's report.
+/// Logs that the event with this ID is not resent, and returns a line that says so in the resend's
+/// report.
 pub fn log_not_sent(event: &str, reason: &Failure) -> String {
     warn!(event, %reason, "cannot resend an event");
     format!("`{event}`: {}", message_with_fix(reason))
@@ -185,7 +202,8 @@ pub struct Resender {
 }
 
 impl Resender {
-    /// Starts the task. `worker` receives the sender for its orders, and the signal that [`Self::wake`] notifies.
+    /// Starts the task. `worker` receives the sender for its orders, and the signal that
+    /// [`Self::wake`] notifies.
     pub fn spawn<F>(worker: impl FnOnce(mpsc::Sender<ResendOrder>, Arc<Notify>) -> F) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -195,7 +213,8 @@ impl Resender {
         this
     }
 
-    /// Creates a handle and the sender for its orders without a task, for a resender that runs within another task.
+    /// Creates a handle and the sender for its orders without a task, for a resender that runs
+    /// within another task.
     pub fn channel() -> (Self, mpsc::Sender<ResendOrder>) {
         let (sender, orders) = mpsc::channel(ORDER_QUEUE_CAPACITY);
         (Self { orders, wake: Arc::default(), worker: JoinSet::new() }, sender)

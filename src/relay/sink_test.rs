@@ -1,4 +1,5 @@
-//! Tests this instance's sinks in the background whenever its [`SinkTestHistory`] needs that. A relay without other instances runs no test.
+//! Tests this instance's sinks in the background whenever its [`SinkTestHistory`] needs that. A
+//! relay without other instances runs no test.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Publishes the state of a relay while its supervisor waits for another instance to release the stream.
+//! Publishes the state of a relay while its supervisor waits for another instance to release the
+//! stream.
 //!
-//! The state `standby` passes the readiness probe, and in a rolling update an orchestrator such as Kubernetes then stops the
-//! active instance. A successor that cannot reach its brokers would thus interrupt delivery. So an
-//! instance reports `standby` only if its [`Fitness`] is `Fit`.
+//! The state `standby` passes the readiness probe, and in a rolling update an orchestrator such as
+//! Kubernetes then stops the active instance. A successor that cannot reach its brokers would thus
+//! interrupt delivery. So an instance reports `standby` only if its [`Fitness`] is `Fit`.
 
 use std::convert::Infallible;
 

@@ -1,16 +1,19 @@
 //! Defines the contract between the relay and a backend's store of parked events and receipts.
 //!
-//! A store runs jobs one at a time, in order, and answers each except [`StoreJob::RecordRejection`]. It retries
-//! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
-//! every write is answered with [`StoreAnswer::Fenced`].
+//! A store runs jobs one at a time, in order, and answers each except
+//! [`StoreJob::RecordRejection`]. It retries [`StoreJob::Park`] and [`StoreJob::Remove`] until
+//! their outcome is certain. Once another process has opened the stream, every write is answered
+//! with [`StoreAnswer::Fenced`].
 //!
 //! The routes may have changed since an event was parked,
-//! so before each session the store assigns its events to [queues](super::parked) again, with a [`Rerouter`](super::parked::Rerouter).
+//! so before each session the store assigns its events to [queues](super::parked) again, with a
+//! [`Rerouter`](super::parked::Rerouter).
 //!
-//! A failover could lose a recent write to the store, so the relay must not confirm the events of a write until it is
-//! *durable*: it survives any failover that the stream survives. A write's *barrier* is a position of the source, and the
-//! write is durable once the stream has reached that position. The barrier is `None` if the write is durable already.
-//! A stream with a backlog reaches the barrier long after the write has become durable. To avoid that wait, a store that
+//! A failover could lose a recent write to the store, so the relay must not confirm the events of a
+//! write until it is *durable*: it survives any failover that the stream survives. A write's
+//! *barrier* is a position of the source, and the write is durable once the stream has reached that
+//! position. The barrier is `None` if the write is durable already. A stream with a backlog reaches
+//! the barrier long after the write has become durable. To avoid that wait, a store that
 //! has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
@@ -26,22 +29,25 @@ use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::sink::Recoveries;
 
-/// The capacity of the job queue and the answer queue. It is ample, because the core awaits the answers of at most two writes of
-/// receipts, and of one job of each other kind.
+/// The capacity of the job queue and the answer queue. It is ample, because the core awaits the
+/// answers of at most two writes of receipts, and of one job of each other kind.
 const QUEUE_CAPACITY: usize = 64;
 
 #[derive(Debug)]
 pub enum StoreJob {
-    /// Stores events. An event that is already stored keeps its row, which is updated with the newer failure.
+    /// Stores events. An event that is already stored keeps its row, which is updated with the
+    /// newer failure.
     Park(Vec<ParkedEvent>),
-    /// Reads the oldest events of some queues. Each place is that of a queue's first event, and the number is the most
-    /// events to read per queue.
+    /// Reads the oldest events of some queues. Each place is that of a queue's first event, and the
+    /// number is the most events to read per queue.
     Load(Vec<Place>, usize),
-    /// Takes the events in the first list out of their queues, and deletes those that were delivered.
+    /// Takes the events in the first list out of their queues, and deletes those that were
+    /// delivered.
     ///
-    /// The second list has those among them that were permanently rejected, each with its `Refusal`, which is the history of
-    /// its failed deliveries. These events stay stored as dead letters. If one has yet to be sent to a dead-letter
-    /// destination, it stays parked instead, but without its ordering key, so that the key's later events do not wait for it.
+    /// The second list has those among them that were permanently rejected, each with its
+    /// `Refusal`, which is the history of its failed deliveries. These events stay stored as
+    /// dead letters. If one has yet to be sent to a dead-letter destination, it stays parked
+    /// instead, but without its ordering key, so that the key's later events do not wait for it.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     RecordRejection(Place, Refusal),
@@ -59,22 +65,24 @@ pub enum StoreAnswer {
     Loaded(Result<Vec<ParkedPage>, Failure>),
     /// Answers [`StoreJob::Remove`] with the number of delivered events that were deleted.
     Removed { events: usize, barrier: Option<Position> },
-    /// Answers [`StoreJob::ApplyRequest`] with the places of the affected events, and the store's content afterwards.
-    /// After an error, the request may or may not have been applied.
+    /// Answers [`StoreJob::ApplyRequest`] with the places of the affected events, and the store's
+    /// content afterwards. After an error, the request may or may not have been applied.
     RequestApplied(Result<(Vec<Place>, StoreContent), Failure>),
-    /// Answers [`StoreJob::Record`]. The receipts are stored, or else their events are exempt from the audit.
+    /// Answers [`StoreJob::Record`]. The receipts are stored, or else their events are exempt from
+    /// the audit.
     Recorded,
-    /// Every write with a barrier up to this position is durable, even if its answer comes later. This answers no job,
-    /// and a store need not send it.
+    /// Every write with a barrier up to this position is durable, even if its answer comes later.
+    /// This answers no job, and a store need not send it.
     Durable(Position),
-    /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
+    /// The session must end: another process owns the stream, or the outcome of a write cannot be
+    /// determined.
     Fenced(Failure),
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ParkOutcome {
-    /// The events that could not be stored, for example because a value is too large to store and its outbox row is
-    /// gone. They remain unsettled.
+    /// The events that could not be stored, for example because a value is too large to store and
+    /// its outbox row is gone. They remain unsettled.
     pub missing: Vec<Place>,
     pub barrier: Option<Position>,
 }
@@ -85,8 +93,8 @@ pub struct StoreContent {
     pub queues: Vec<ParkedQueueSummary>,
     /// The number and size of the parked and dead events.
     pub totals: ParkedTotals,
-    /// The place and ID of each stored event that the source may deliver again. The core recognizes those events by this
-    /// list, so that it does not send or store them twice.
+    /// The place and ID of each stored event that the source may deliver again. The core
+    /// recognizes those events by this list, so that it does not send or store them twice.
     pub kept: HashSet<(Place, String)>,
     /// The barrier after which all of this content is durable.
     pub barrier: Option<Position>,
@@ -97,29 +105,35 @@ pub struct StoreContent {
 
 /// What a backend tells the core once per session.
 ///
-/// After a backfill, the stream can *overlap* with it: the stream delivers events that the backfill has already sent.
-/// The core normally omits these duplicates. But suppose that the backfill has sent a key's second event, and the stream
-/// then delivers its first and second. Omitting the second would leave consumers with the first as the key's latest
-/// event. Such a key is therefore *repeated*: its duplicates are sent too.
+/// After a backfill, the stream can *overlap* with it: the stream delivers events that the backfill
+/// has already sent. The core normally omits these duplicates. But suppose that the backfill has
+/// sent a key's second event, and the stream then delivers its first and second. Omitting the
+/// second would leave consumers with the first as the key's latest event. Such a key is therefore
+/// *repeated*: its duplicates are sent too.
 #[derive(Clone, Debug, Default)]
 pub struct SessionStart {
-    /// Whether the previous session's overlap continues, so that the core must remember which keys are repeated.
+    /// Whether the previous session's overlap continues, so that the core must remember which keys
+    /// are repeated.
     pub continues_overlap: bool,
-    /// The hashes of the keys that are repeated from the start, because their last parked event came from the stream. That
-    /// event has yet to be delivered, and may be older than events of its key that the backfill has sent.
+    /// The hashes of the keys that are repeated from the start, because their last parked event
+    /// came from the stream. That event has yet to be delivered, and may be older than events
+    /// of its key that the backfill has sent.
     pub repeated_keys: HashSet<u64>,
-    /// The tables, by schema and name, whose parked events are not retried in this session. Such a table may have unread
-    /// rows that are older than its parked events, and a retry would overtake those rows.
+    /// The tables, by schema and name, whose parked events are not retried in this session. Such a
+    /// table may have unread rows that are older than its parked events, and a retry would
+    /// overtake those rows.
     pub deferred_tables: HashSet<(String, String)>,
-    /// For each table, how often `pgoutbox recover` has had its processed rows sent again. Sinks include the count in their
-    /// deduplication IDs, so that receivers do not discard those events as duplicates.
+    /// For each table, how often `pgoutbox recover` has had its processed rows sent again. Sinks
+    /// include the count in their deduplication IDs, so that receivers do not discard those
+    /// events as duplicates.
     pub recoveries: Recoveries,
 }
 
 impl StoreContent {
     /// Returns the number of dead letters, which count in the totals but belong to no queue.
     pub fn dead_events(&self) -> u64 {
-        // The queues can add up to more than the totals, which are read later: an operator may delete rows in between.
+        // The queues can add up to more than the totals, which are read later: an operator may
+        // delete rows in between.
         self.totals.events.saturating_sub(self.queues.iter().map(|it| it.events).sum())
     }
 }
@@ -133,7 +147,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Runs `worker` as a task, and gives it the channels on which it receives jobs and sends their answers.
+    /// Runs `worker` as a task, and gives it the channels on which it receives jobs and sends their
+    /// answers.
     pub fn spawn<F>(
         worker: impl FnOnce(mpsc::Receiver<StoreJob>, mpsc::Sender<StoreAnswer>) -> F,
     ) -> Self
@@ -149,7 +164,8 @@ impl Store {
 
     /// Queues a job without waiting. Fails only if the worker is gone or stuck.
     pub fn submit(&self, job: StoreJob) -> Result<(), Failure> {
-        // A best-effort job is dropped once the queue is half full, to leave room for the jobs that the core waits for.
+        // A best-effort job is dropped once the queue is half full, to leave room for the jobs that
+        // the core waits for.
         if matches!(job, StoreJob::RecordRejection(..))
             && self.jobs.capacity() <= QUEUE_CAPACITY / 2
         {

@@ -1,12 +1,14 @@
-//! Runs one relay from start to stop: starts the sinks, then opens the backend and runs sessions with backoff between
-//! them. The service creates a new [`Relay`] at startup and for each reload.
+//! Runs one relay from start to stop: starts the sinks, then opens the backend and runs sessions
+//! with backoff between them. The service creates a new [`Relay`] at startup and for each reload.
 //!
-//! Before the first session, a failure that needs an operator ends the process. Afterwards it halts the relay, which
-//! keeps retrying and resumes automatically once the cause is fixed. [`Options::awaits_recovery`]
-//! makes an exception for a lost slot.
+//! Before the first session, a failure that needs an operator ends the process. Afterwards it halts
+//! the relay, which keeps retrying and resumes automatically once the cause is fixed.
+//! [`Options::awaits_recovery`] makes an exception for a lost slot.
 //!
-//! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. A *setback* is a failure that is likely to recur at the same position of the stream. Reconnecting does not prove
-//! that it is fixed, so the relay keeps reporting that it is halted until a stream gets past that position.
+//! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. A *setback*
+//! is a failure that is likely to recur at the same position of the stream. Reconnecting does not
+//! prove that it is fixed, so the relay keeps reporting that it is halted until a stream gets past
+//! that position.
 //!
 //! - `startup` checks the backend, starts the sinks and builds the pipeline.
 //! - `schemas` refreshes the routes' schemas from their schema registries in the background.
@@ -44,7 +46,8 @@ use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::primitives::span::SpanQueue;
 use crate::sink::{Mailbox, Sink};
 
-/// Backoff after a transient failure and in standby. Short, because it delays recovery from a failover.
+/// Backoff after a transient failure and in standby. Short, because it delays recovery from a
+/// failover.
 const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// Backoff while an operator has to act.
@@ -60,7 +63,8 @@ const IDLE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Settings of a run that are not in its configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Whether the relay replaces a running one. A failure at startup then halts it instead of ending the process.
+    /// Whether the relay replaces a running one. A failure at startup then halts it instead of
+    /// ending the process.
     pub is_reload: bool,
     /// The web UI's history, which is carried over from earlier relays in this process.
     pub journal: Journal,
@@ -79,8 +83,9 @@ pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
     pub metrics: Arc<Metrics>,
-    /// The heartbeat that shows that the relay is not stuck. `liveness.beat_while(future)` awaits the future and keeps the
-    /// heartbeat going meanwhile, so that a long but expected wait does not look like a hang.
+    /// The heartbeat that shows that the relay is not stuck. `liveness.beat_while(future)` awaits
+    /// the future and keeps the heartbeat going meanwhile, so that a long but expected wait
+    /// does not look like a hang.
     pub liveness: Liveness,
     /// See [`Options::journal`].
     pub journal: Journal,
@@ -94,12 +99,13 @@ pub struct Relay<B> {
     pub schemas: Arc<OnceLock<LoadedSchemas>>,
     /// Every sink notifies this when it puts a report into its mailbox.
     sink_reports: Arc<Notify>,
-    /// The sinks that have started so far. They move into the pipeline once all of them are running.
+    /// The sinks that have started so far. They move into the pipeline once all of them are
+    /// running.
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
     /// Why the last attempt to start a sink failed, or why a reload found its broker unreachable.
     sink_failure: Option<Failure>,
-    /// Whether this relay has run a session, or replaces another relay after a reload. From then on, a failure that needs
-    /// an operator halts the relay instead of ending the process.
+    /// Whether this relay has run a session, or replaces another relay after a reload. From then
+    /// on, a failure that needs an operator halts the relay instead of ending the process.
     has_streamed: bool,
     /// See [`Options::awaits_recovery`].
     awaits_recovery: bool,
@@ -127,8 +133,9 @@ impl<B: Backend> Relay<B> {
                 })?;
         let (request_sender, requests) = RequestSender::new();
         Ok(Self {
-            // The status shows the name under which the read position is stored: PostgreSQL's replication slot (the cursor
-            // name), or the consumer group of a Cassandra relay.
+            // The status shows the name under which the read position is stored: PostgreSQL's
+            // replication slot (the cursor name), or the consumer group of a Cassandra
+            // relay.
             publisher: Publisher::new(
                 backend.cursor_name(),
                 config.source.group().map(str::to_owned),
@@ -174,7 +181,8 @@ impl<B: Backend> Relay<B> {
     ///
     /// # Errors
     ///
-    /// Returns the failure that prevented the start or, with `on_halt: exit`, that halted the relay.
+    /// Returns the failure that prevented the start or, with `on_halt: exit`, that halted the
+    /// relay.
     pub async fn run(mut self, mut stop: StopSignal) -> Result<(), Failure> {
         let _sink_test_task = self.join_instances();
         let mut attempts = 0;
@@ -193,7 +201,8 @@ impl<B: Backend> Relay<B> {
                     } else {
                         StreamRole::BetweenSessions
                     });
-                    // Only a setback keeps the relay halted, and there can be none before the first session.
+                    // Only a setback keeps the relay halted, and there can be none before the first
+                    // session.
                     let stays_halted = false;
                     let backoff = self.handle_failure(failure, stays_halted)?;
                     self.back_off(backoff, &mut attempts, &mut stop).await;
@@ -252,9 +261,11 @@ impl<B: Backend> Relay<B> {
                         SessionOutcome::Stopped => return Ok(()),
                         SessionOutcome::Exit(failure) => return Err(failure),
                         SessionOutcome::Reopen => {
-                            // The session has closed cleanly, and the next one starts at once. If a topic's partition count has
-                            // changed, this is the safe moment to move its keys to their new lanes: the next stream starts at
-                            // the stored position, so each new lane gets all its events in order.
+                            // The session has closed cleanly, and the next one starts at once. If a
+                            // topic's partition count has changed, this
+                            // is the safe moment to move its keys to their new lanes: the next
+                            // stream starts at the stored position, so
+                            // each new lane gets all its events in order.
                             pipeline.dispatch.apply_new_lanes();
                             continue;
                         }
@@ -265,8 +276,10 @@ impl<B: Backend> Relay<B> {
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
                             self.publisher.update(|status| status.reconnects += 1);
 
-                            // The backend closes the source, whose events are settled up to `settled`. It returns its best
-                            // explanation of the failure, and possibly a new setback, which replaces the earlier one.
+                            // The backend closes the source, whose events are settled up to
+                            // `settled`. It returns its best
+                            // explanation of the failure, and possibly a new setback, which
+                            // replaces the earlier one.
                             let closed = self.backend.close_failed_source(
                                 &self.config,
                                 source,
@@ -297,12 +310,14 @@ impl<B: Backend> Relay<B> {
         }
     }
 
-    /// Opens the backend, and keeps the status up to date while that waits, for example for another instance's slot.
+    /// Opens the backend, and keeps the status up to date while that waits, for example for another
+    /// instance's slot.
     async fn open(&mut self, pipeline: &mut Pipeline) -> Result<Opened<B::Source>, Failure> {
         let Self { config, backend, metrics, journal, publisher, instances, pause_channel, .. } =
             self;
-        // While it waits, the backend reports its state on this channel. `publish_states` passes each state on, except that
-        // it shows a standby as starting or blocked unless it is fit to take over.
+        // While it waits, the backend reports its state on this channel. `publish_states` passes
+        // each state on, except that it shows a standby as starting or blocked unless it is
+        // fit to take over.
         let (waiting, states) = watch::channel(State::default());
         let window = &pipeline.window().clone();
         let has_setback = pipeline.setback.is_some();
@@ -368,9 +383,10 @@ impl<B: Backend> Relay<B> {
         .await
     }
 
-    /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if the relay must exit.
-    /// A transient failure normally sets the published state to `Starting`. `stays_halted` prevents that, so that a brief
-    /// outage does not hide a setback that still needs an operator.
+    /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if
+    /// the relay must exit. A transient failure normally sets the published state to
+    /// `Starting`. `stays_halted` prevents that, so that a brief outage does not hide a setback
+    /// that still needs an operator.
     fn handle_failure(
         &self,
         failure: Failure,
@@ -417,7 +433,8 @@ async fn tend_idle_sinks(
         publisher.update(|status| {
             status.sinks = pipeline.lock().dispatch.statuses();
             status.set_pauses_between_sessions(pauses);
-            // This removes what only a running session keeps current, such as whether the window is full.
+            // This removes what only a running session keeps current, such as whether the window is
+            // full.
             status.clear_session();
         });
         sleep(IDLE_STATUS_INTERVAL).await;

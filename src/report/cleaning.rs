@@ -1,5 +1,5 @@
-//! Describes what one pass of the cleaner has deleted, and which expired rows it had to keep. Each backend fills in this
-//! report, and `pgoutbox clean` prints it.
+//! Describes what one pass of the cleaner has deleted, and which expired rows it had to keep. Each
+//! backend fills in this report, and `pgoutbox clean` prints it.
 
 use serde::Serialize;
 
@@ -13,19 +13,21 @@ pub struct CleaningReport {
     pub rows: u64,
     /// The names of the dropped partitions, quoted for SQL.
     pub partitions: Vec<String>,
-    /// The number of expired rows that remain because they are not known to be processed, or because their deletion failed.
-    /// A row is *expired* once it is past its retention period.
+    /// The number of expired rows that remain because they are not known to be processed, or
+    /// because their deletion failed. A row is *expired* once it is past its retention period.
     pub overdue: u64,
     /// The expired rows that were kept, with one entry for each reason.
     pub held_back: Vec<HeldBack>,
-    /// The names, quoted for SQL, of the expired partitions that could not be dropped because another SQL session uses them.
+    /// The names, quoted for SQL, of the expired partitions that could not be dropped because
+    /// another SQL session uses them.
     pub in_use: Vec<String>,
 }
 
 /// Expired rows that must be kept for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HeldBack {
-    /// What prevents the deletion, as a noun phrase for the operator. For example, it names a relay that is behind.
+    /// What prevents the deletion, as a noun phrase for the operator. For example, it names a
+    /// relay that is behind.
     pub by: String,
     pub rows: u64,
     /// The instruction with which an operator can release the rows.
@@ -39,10 +41,12 @@ pub struct HeldBack {
 pub enum HoldReason {
     /// A relay has not processed the rows yet.
     Unprocessed,
-    /// The rows' events are parked, and have values that were too large to copy into `pgoutbox.parked`. The relay needs the outbox rows to
-    /// read those values when it delivers the events.
+    /// The rows' events are parked, and have values that were too large to copy into
+    /// `pgoutbox.parked`. The relay needs the outbox rows to read those values when it delivers
+    /// the events.
     Parked,
-    /// A resend has started on their table. It may need the rows, because it must send each key up to its newest event.
+    /// A resend has started on their table. It may need the rows, because it must send each key up
+    /// to its newest event.
     Resend,
     /// The application has at some time given these rows a status other than the configured
     /// `unsent` and `sent`, such as `draft`, so they are not known to have been delivered.
@@ -52,7 +56,8 @@ pub enum HoldReason {
     UnfinishedWork,
     /// The rows count as processed, but have no receipt.
     MissingReceipt,
-    /// A transaction that is older than the rows is still open. The audit that must precede their deletion waits for its end.
+    /// A transaction that is older than the rows is still open. The audit that must precede their
+    /// deletion waits for its end.
     OpenTransaction,
     /// The database has rejected the deletion of the rows.
     Rejected,

@@ -1,5 +1,6 @@
-//! Defines the [`Finding`], which is one result of `pgoutbox check` or of the checks before a start, and formats findings and
-//! their fixes for a terminal. The output is escaped, so that a name from a database or broker cannot control the terminal.
+//! Defines the [`Finding`], which is one result of `pgoutbox check` or of the checks before a
+//! start, and formats findings and their fixes for a terminal. The output is escaped, so that a
+//! name from a database or broker cannot control the terminal.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -31,12 +32,13 @@ pub struct Finding {
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
-    /// The fix in structured form, from which the text in `fix` was rendered. A managed service such as Amazon RDS needs other
-    /// instructions, so the backend renders `fix` again from this value once it knows what kind of server it has.
+    /// The fix in structured form, from which the text in `fix` was rendered. A managed service
+    /// such as Amazon RDS needs other instructions, so the backend renders `fix` again from
+    /// this value once it knows what kind of server it has.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
-    /// The class that [`Finding::to_failure`] gives to its result. If this finding is an error, the class determines whether
-    /// the relay retries, halts or exits.
+    /// The class that [`Finding::to_failure`] gives to its result. If this finding is an error,
+    /// the class determines whether the relay retries, halts or exits.
     #[serde(skip)]
     pub class: FailureClass,
     /// The [held column](Failure::with_held_column), if the finding follows from a column hold.
@@ -52,7 +54,8 @@ pub struct Finding {
 pub enum Remedy {
     /// Instructions that are the same for every server.
     Text(&'static str),
-    /// Set the server setting `name` to `value`, and reload. The text `intro` precedes the command, and `note` follows it.
+    /// Set the server setting `name` to `value`, and reload. The text `intro` precedes the command,
+    /// and `note` follows it.
     Reload { intro: &'static str, name: &'static str, value: String, note: &'static str },
     /// Change settings, given as name and value, that take effect on restart.
     Restart(Vec<(&'static str, &'static str)>),
@@ -71,7 +74,8 @@ impl Finding {
         Self::new(Level::Warning, subject, message)
     }
 
-    /// Creates a warning from `advice`, which is the description of a problem together with its fix.
+    /// Creates a warning from `advice`, which is the description of a problem together with its
+    /// fix.
     pub fn from_advice(subject: impl Into<String>, advice: Advice) -> Self {
         Self::warning(subject, advice.cause).fix(advice.fix)
     }
@@ -81,8 +85,8 @@ impl Finding {
         Self::new(Level::Error, subject, message)
     }
 
-    /// Creates an error with the message, fix and class of `failure`. If the message begins with `subject`, that part is
-    /// removed, so that it is not shown twice.
+    /// Creates an error with the message, fix and class of `failure`. If the message begins with
+    /// `subject`, that part is removed, so that it is not shown twice.
     pub fn from_failure(subject: impl Into<String>, failure: &Failure) -> Self {
         let subject = subject.into();
         let message = failure.to_string();
@@ -95,8 +99,8 @@ impl Finding {
         Self { fix, held_column, class, needs_recovery, ..Self::error(subject, message) }
     }
 
-    /// Creates an error from a failure whose message begins with its subject, as in "slot `orders` is gone". The subject is
-    /// the text up to and including the second backtick.
+    /// Creates an error from a failure whose message begins with its subject, as in "slot `orders`
+    /// is gone". The subject is the text up to and including the second backtick.
     pub fn from_failure_with_leading_subject(failure: &Failure) -> Self {
         let message = failure.to_string();
         let kind_and_name: Vec<_> = message.split('`').take(2).collect();
@@ -104,8 +108,8 @@ impl Finding {
         Self::from_failure(subject, failure)
     }
 
-    /// Creates the warning that a check could not be run because of `failure`. `lead_in` precedes the words "not checked", and
-    /// so ends with a verb, as in "topics are".
+    /// Creates the warning that a check could not be run because of `failure`. `lead_in` precedes
+    /// the words "not checked", and so ends with a verb, as in "topics are".
     pub fn not_checked(subject: impl Into<String>, lead_in: &str, failure: &Failure) -> Self {
         let message = format!("{lead_in} not checked: {failure}");
         let severity = Level::Warning;
@@ -141,8 +145,8 @@ impl Finding {
         self
     }
 
-    /// Joins the subject and the message. A quoted name and a message that begins with a verb form one sentence, as in
-    /// "slot `orders` is gone". Otherwise a colon separates them.
+    /// Joins the subject and the message. A quoted name and a message that begins with a verb form
+    /// one sentence, as in "slot `orders` is gone". Otherwise a colon separates them.
     fn sentence(&self) -> String {
         let Self { subject, message, .. } = self;
         let verbs = [
@@ -181,8 +185,8 @@ pub fn drop_consequences_of_holds(findings: &mut Vec<Finding>) {
 
 /// Escapes `fix` for a terminal, and breaks it into lines that are easy to copy.
 ///
-/// A new line starts after each SQL statement within backticks, and after a comma that follows a closing backtick. It is
-/// indented by `indent` columns.
+/// A new line starts after each SQL statement within backticks, and after a comma that follows a
+/// closing backtick. It is indented by `indent` columns.
 pub fn format_fix_lines(fix: &str, indent: usize) -> String {
     let line_break = format!("\n{:indent$}", "");
     let fix = escape_lines(fix);
@@ -199,22 +203,25 @@ pub fn format_fix_lines(fix: &str, indent: usize) -> String {
     text + rest
 }
 
-/// Returns the text before, within and after the first pair of backticks, or `None` if there is no pair.
+/// Returns the text before, within and after the first pair of backticks, or `None` if there is no
+/// pair.
 ///
-/// The name of a table or queue can itself contain a backtick, and must not be split across lines. So the result is also `None`
-/// if the pair may not enclose code: if its second backtick is inside quotes, or a letter or digit directly adjoins the pair.
+/// The name of a table or queue can itself contain a backtick, and must not be split across lines.
+/// So the result is also `None` if the pair may not enclose code: if its second backtick is inside
+/// quotes, or a letter or digit directly adjoins the pair.
 fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
     let (prose, rest) = text.split_once('`')?;
     let (code, after) = rest.split_once('`')?;
-    // A span without spaces is a bare name, such as `it's`. Its apostrophe does not start a quoted string, as it would in a
-    // command.
+    // A span without spaces is a bare name, such as `it's`. Its apostrophe does not start a quoted
+    // string, as it would in a command.
     let closes_inside_quotes = code.contains(' ') && ends_in_quotes(code);
     let touches_word =
         prose.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
     (!closes_inside_quotes && !touches_word).then_some((prose, code, after))
 }
 
-/// Returns whether `code`, the beginning of a shell command or SQL statement, ends inside a quoted string.
+/// Returns whether `code`, the beginning of a shell command or SQL statement, ends inside a quoted
+/// string.
 fn ends_in_quotes(code: &str) -> bool {
     let mut open_quote = None;
     let mut chars = code.chars();
@@ -272,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_failure_that_names_the_subject_does_not_name_it_twice() {
-        // `Definite` is the class of permanent failures. It is not a finding's default, so the test shows that it is kept.
+        // `Definite` is the class of permanent failures. It is not a finding's default, so the test
+        // shows that it is kept.
         let failure = Failure::definite("slot `orders` is gone").fix("begin afresh");
         let finding = Finding::from_failure("slot `orders`", &failure);
         assert_eq!(finding.message, "is gone");
@@ -299,7 +307,8 @@ mod tests {
 
     #[test]
     fn each_command_and_statement_gets_its_own_line() {
-        // `A` to `D` represent statements. Neither the semicolon outside the backticks nor the quoted one ends a line.
+        // `A` to `D` represent statements. Neither the semicolon outside the backticks nor the
+        // quoted one ends a line.
         let fix = format_fix_lines("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
     }

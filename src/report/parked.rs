@@ -1,5 +1,5 @@
-//! Describes parked events for commands such as `pgoutbox parked list` and `parked show`. Each backend reads these records
-//! from its store, and the commands print them as text or JSON.
+//! Describes parked events for commands such as `pgoutbox parked list` and `parked show`. Each
+//! backend reads these records from its store, and the commands print them as text or JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,8 @@ pub struct ParkedEventSummary {
     /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,
     pub destination: String,
-    /// The values that form the ordering key, joined with `/`. It is `None` for an event without a key.
+    /// The values that form the ordering key, joined with `/`. It is `None` for an event without a
+    /// key.
     pub key: Option<String>,
     pub event_type: Option<String>,
     /// The database schema of `table`.
@@ -51,11 +52,12 @@ pub struct ParkedEventSummary {
 }
 
 impl ParkedEventSummary {
-    /// Returns whether to suggest skipping the event. That helps only if the event itself is the problem, rather than its
-    /// destination or an earlier event.
+    /// Returns whether to suggest skipping the event. That helps only if the event itself is the
+    /// problem, rather than its destination or an earlier event.
     pub fn may_be_skipped(&self) -> bool {
-        // `may_skip` judges a `Failure` by its class and code, so one is rebuilt here with an empty message. The summary records
-        // only whether the class was `Poison`, and `Fixable` substitutes for any other class.
+        // `may_skip` judges a `Failure` by its class and code, so one is rebuilt here with an empty
+        // message. The summary records only whether the class was `Poison`, and `Fixable`
+        // substitutes for any other class.
         let class = if self.is_poison { FailureClass::Poison } else { FailureClass::Fixable };
         let mut failure = Failure::new(class, "");
         if let Some(code) = &self.code {

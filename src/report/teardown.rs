@@ -1,8 +1,8 @@
-//! Describes the plan of `pgoutbox drop`, which removes a relay's objects from the database. A backend lists the steps, and
-//! the command prints and executes them.
+//! Describes the plan of `pgoutbox drop`, which removes a relay's objects from the database. A
+//! backend lists the steps, and the command prints and executes them.
 
-/// One step of the plan. In every variant, the first field describes the object for the operator. The second field is the
-/// SQL or CQL statement to execute, except in `Keep`.
+/// One step of the plan. In every variant, the first field describes the object for the operator.
+/// The second field is the SQL or CQL statement to execute, except in `Keep`.
 #[derive(Debug)]
 pub enum DropStep {
     /// Drops an object, or deletes the relay's stored rows.

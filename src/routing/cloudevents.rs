@@ -1,8 +1,8 @@
 //! Formats the messages of a route as CloudEvents 1.0 (<https://github.com/cloudevents/spec>).
 //!
-//! In *binary mode* (`CloudEventsMode::Headers`), each attribute is a header, whose name and encoding follow the sink's
-//! protocol binding. In *structured mode* (`CloudEventsMode::Value`), the message value is one JSON object with the
-//! attributes and the data.
+//! In *binary mode* (`CloudEventsMode::Headers`), each attribute is a header, whose name and
+//! encoding follow the sink's protocol binding. In *structured mode* (`CloudEventsMode::Value`),
+//! the message value is one JSON object with the attributes and the data.
 //!
 //! This module's names are consecutive in the route's [list of header names](Headers): the content
 //! type, and in binary mode also the configured attributes and `time`.
@@ -20,8 +20,8 @@ use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 use crate::outbox::Shape;
 use crate::primitives::timestamp::Timestamp;
 
-/// The ASCII characters that a header value must percent-encode (HTTP binding, section 3.1.3.2). All non-ASCII
-/// characters are encoded too.
+/// The ASCII characters that a header value must percent-encode (HTTP binding, section 3.1.3.2).
+/// All non-ASCII characters are encoded too.
 const PERCENT_ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The content type of a message in structured mode.
@@ -43,21 +43,23 @@ pub(super) struct CloudEvents {
 struct Attribute {
     name: String,
     value: Template,
-    /// Whether a NULL or empty value makes the event undeliverable. An optional attribute is omitted instead.
+    /// Whether a NULL or empty value makes the event undeliverable. An optional attribute is
+    /// omitted instead.
     is_required: bool,
 }
 
 /// The source of the `data` member in structured mode.
 pub(super) enum EventData<'a> {
-    /// The data is the row's payload. The fields say where in the row to read it, and whether it is JSON, text or binary.
+    /// The data is the row's payload. The fields say where in the row to read it, and whether it is
+    /// JSON, text or binary.
     Payload(&'a ValueSource, ContentKind),
     /// The JSON that the route's `value` setting builds from the row.
     ConfiguredValue(&'a JsonTemplate),
 }
 
 impl CloudEvents {
-    /// Resolves the columns that `config` refers to in `shape`. `first_header` is the index at which the route will add
-    /// [`Self::header_names`] to its list of header names.
+    /// Resolves the columns that `config` refers to in `shape`. `first_header` is the index at
+    /// which the route will add [`Self::header_names`] to its list of header names.
     pub(super) fn bind(config: &CloudEventsConfig, shape: &Shape, first_header: u8) -> Self {
         let bind_attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
             let value = Template::bind(value, shape);
@@ -75,9 +77,11 @@ impl CloudEvents {
         }
     }
 
-    /// Returns the header names that the route must add to its list, starting at the index `first_header`.
+    /// Returns the header names that the route must add to its list, starting at the index
+    /// `first_header`.
     pub(super) fn header_names(&self) -> impl Iterator<Item = Box<str>> {
-        // The protocol binding gives the prefix of the attribute headers, such as `ce_`, and the content type's header name.
+        // The protocol binding gives the prefix of the attribute headers, such as `ce_`, and the
+        // content type's header name.
         let (prefix, content_type) = match self.mode {
             CloudEventsMode::Headers(binding) => (Some(binding.prefix), binding.content_type),
             CloudEventsMode::Value => (None, CONTENT_TYPE),
@@ -91,8 +95,9 @@ impl CloudEvents {
         [content_type.into()].into_iter().chain(attribute_headers)
     }
 
-    /// Adds the content type to `headers`, and in binary mode also the attributes. `time_micros` is the attribute `time`.
-    /// `content` is the format of the message value, which determines the content type unless one is configured.
+    /// Adds the content type to `headers`, and in binary mode also the attributes. `time_micros` is
+    /// the attribute `time`. `content` is the format of the message value, which determines the
+    /// content type unless one is configured.
     pub(super) fn add_headers(
         &self,
         row: &Row<'_>,
@@ -127,7 +132,8 @@ impl CloudEvents {
         self.mode == CloudEventsMode::Value
     }
 
-    /// Builds the JSON object that is the message value in structured mode. `time_micros` is the attribute `time`.
+    /// Builds the JSON object that is the message value in structured mode. `time_micros` is the
+    /// attribute `time`.
     pub(super) fn structured_value(
         &self,
         row: &Row<'_>,
@@ -152,7 +158,8 @@ impl CloudEvents {
         Ok(json)
     }
 
-    /// Returns the attribute `datacontenttype`. If the configured one is absent or empty, it is the media type of `content`.
+    /// Returns the attribute `datacontenttype`. If the configured one is absent or empty, it is the
+    /// media type of `content`.
     fn content_type(&self, row: &Row<'_>, content: ContentKind) -> Result<Bytes, RoutingError> {
         let configured = match &self.content_type {
             Some(template) => template.evaluate(row)?.filter(|it| !it.is_empty()),
@@ -161,8 +168,9 @@ impl CloudEvents {
         Ok(configured.unwrap_or_else(|| content.media_type().into()))
     }
 
-    /// Returns the index and value of each attribute that is neither NULL nor empty. The last entry is `time`, with the index
-    /// `self.attributes.len()`. Fails if a required attribute has no value.
+    /// Returns the index and value of each attribute that is neither NULL nor empty. The last entry
+    /// is `time`, with the index `self.attributes.len()`. Fails if a required attribute has no
+    /// value.
     fn attribute_values(
         &self,
         row: &Row<'_>,
@@ -191,8 +199,8 @@ impl EventData<'_> {
         }
     }
 
-    /// Appends the member `data` or `data_base64`, as the CloudEvents JSON format prescribes for `content_type`. A NULL
-    /// payload appends nothing.
+    /// Appends the member `data` or `data_base64`, as the CloudEvents JSON format prescribes for
+    /// `content_type`. A NULL payload appends nothing.
     fn write(
         &self,
         row: &Row<'_>,
@@ -206,7 +214,8 @@ impl EventData<'_> {
                 return value.write(row, json);
             }
         };
-        // Binary data is written in Base64. Other data becomes a JSON string, unless the content type says that it is JSON.
+        // Binary data is written in Base64. Other data becomes a JSON string, unless the content
+        // type says that it is JSON.
         let (name, encoding): (&[u8], JsonEncoding) = match content {
             ContentKind::Binary => (b",\"data_base64\":", JsonEncoding::Binary),
             _ if !is_json(content_type) => (b",\"data\":", JsonEncoding::Text),

@@ -1,5 +1,5 @@
-//! Builds the dead letter for an event that its destination has permanently rejected. The router calls this for routes
-//! that have a dead-letter topic or exchange.
+//! Builds the dead letter for an event that its destination has permanently rejected. The router
+//! calls this for routes that have a dead-letter topic or exchange.
 
 use std::sync::Arc;
 
@@ -36,9 +36,10 @@ impl DeadLetterCause {
     }
 }
 
-/// Returns a copy of `event` for the dead-letter destination `config`. It has the same key and value, and additional
-/// headers that describe `cause`.
-/// `name_cache` has the destination names that were already validated, so that each is checked and allocated only once.
+/// Returns a copy of `event` for the dead-letter destination `config`. It has the same key and
+/// value, and additional headers that describe `cause`.
+/// `name_cache` has the destination names that were already validated, so that each is checked and
+/// allocated only once.
 ///
 /// Returns `None` if the destination's template gives no valid name for this row.
 pub(super) fn dead_letter(
@@ -64,14 +65,16 @@ pub(super) fn dead_letter(
         headers: override_headers(&event.headers, &cause_headers),
         // The dead-letter topic may have fewer partitions than the original one.
         partition: None,
-        // A dead letter has no ordering key, so that the later events of the original key do not wait for its delivery.
+        // A dead letter has no ordering key, so that the later events of the original key do not
+        // wait for its delivery.
         ordering_key: None,
         route: RouteIndex::DEAD_LETTER,
         ..event.clone()
     })
 }
 
-/// Returns a copy of `headers` in which each name in `overrides` has the given value. `None` removes the header.
+/// Returns a copy of `headers` in which each name in `overrides` has the given value. `None`
+/// removes the header.
 pub(super) fn override_headers(headers: &Headers, overrides: &[(&str, Option<String>)]) -> Headers {
     let mut names = headers.names.to_vec();
     let mut values = headers.values.clone();

@@ -1,5 +1,5 @@
-//! Lists the reasons why an event cannot be routed. The router converts each into an error code, and a failure with a
-//! message and a fix for the operator.
+//! Lists the reasons why an event cannot be routed. The router converts each into an error code,
+//! and a failure with a message and a fix for the operator.
 
 use super::row::{describe_origin, table_name};
 use crate::config::NameRules;
@@ -10,7 +10,8 @@ use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 /// The error code of an event that no route matches.
 pub const UNMATCHED_CODE: &str = "unmatched";
 
-/// The error codes of events that may become deliverable when another version of their schema is loaded.
+/// The error codes of events that may become deliverable when another version of their schema is
+/// loaded.
 pub const SCHEMA_CODES: [&str; 4] =
     ["schema_violation", "no_schema", "validation_limit", "encryption_rule"];
 
@@ -22,8 +23,9 @@ const MAX_QUOTED_NAME_CHARS: usize = 300;
 pub(super) enum RoutingError {
     /// The event's ID is NULL.
     NoId,
-    /// The event has no payload column. A table always has one, so this concerns only an event that the application wrote
-    /// with `pg_logical_emit_message`, whose columns are the members of its JSON content.
+    /// The event has no payload column. A table always has one, so this concerns only an event that
+    /// the application wrote with `pg_logical_emit_message`, whose columns are the members of
+    /// its JSON content.
     NoPayload,
     /// No route matches the event.
     NoRoute,
@@ -35,23 +37,27 @@ pub(super) enum RoutingError {
         /// The kind of name that needs the column, such as `topic` or `routing key`.
         needed_by: &'static str,
     },
-    /// The source has discarded a value of `size` bytes, because the event exceeds `max_event_size`.
+    /// The source has discarded a value of `size` bytes, because the event exceeds
+    /// `max_event_size`.
     TooLarge { column: String, size: u32 },
-    /// A destination's name is not valid for its sink. The fields are the sink's naming rules and the name.
+    /// A destination's name is not valid for its sink. The fields are the sink's naming rules and
+    /// the name.
     IllegalName(&'static NameRules, String),
-    /// A name exceeds AMQP's limit. The fields are its kind (`exchange` or `routing key`) and its length in bytes.
+    /// A name exceeds AMQP's limit. The fields are its kind (`exchange` or `routing key`) and its
+    /// length in bytes.
     NameTooLong(&'static str, usize),
     /// This part of the message (`exchange`, `routing key` or `value`) is not UTF-8.
     NotUtf8(&'static str),
-    /// The `bytea` column of this name is not in the hexadecimal format that the SQL session has requested.
+    /// The `bytea` column of this name is not in the hexadecimal format that the SQL session has
+    /// requested.
     NotHex(String),
-    /// A value is not valid input for a template's filter, as when `${note|epoch_ms}` gets text that is not a timestamp. The
-    /// fields are the names of the column and the filter.
+    /// A value is not valid input for a template's filter, as when `${note|epoch_ms}` gets text
+    /// that is not a timestamp. The fields are the names of the column and the filter.
     InvalidFilterInput(String, &'static str),
     /// The column of this name has a value that its Kafka Connect type cannot represent.
     UnrepresentableValue(String),
-    /// The column of this name should list additional message headers, for example because the route's `headers_from` setting
-    /// names it, but its content is invalid.
+    /// The column of this name should list additional message headers, for example because the
+    /// route's `headers_from` setting names it, but its content is invalid.
     InvalidHeaders(String),
     /// The column of this name should hold JSON, but does not.
     NotJson(String),
@@ -59,30 +65,33 @@ pub(super) enum RoutingError {
     InvalidPartition(String),
     /// The required CloudEvents attribute of this name is NULL or empty.
     MissingAttribute(String),
-    /// The server did not send the value of the column of this name, as for an unchanged TOAST value.
+    /// The server did not send the value of the column of this name, as for an unchanged TOAST
+    /// value.
     NotSent(String),
     /// The row has no column of this name.
     MissingColumn(String),
-    /// A schema does not accept the event. The fields are the part that was checked (`key`, `value` or `payload`), the kind of
-    /// schema (`JSON Schema` or `Avro schema`), and the details.
+    /// A schema does not accept the event. The fields are the part that was checked (`key`, `value`
+    /// or `payload`), the kind of schema (`JSON Schema` or `Avro schema`), and the details.
     Schema(&'static str, &'static str, Box<Rejection>),
 }
 
 impl RoutingError {
-    /// Creates an `IllegalName` error. The name is truncated, because it comes from a row and may have any length.
+    /// Creates an `IllegalName` error. The name is truncated, because it comes from a row and may
+    /// have any length.
     pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
         Self::IllegalName(rules, name.chars().take(MAX_QUOTED_NAME_CHARS).collect())
     }
 
-    /// Returns `Some` if a schema from a registry has rejected the event. Such a rejection is *provisional*, because the
-    /// registry may have a newer version that accepts the event. With the result, the caller can request that the versions be
-    /// loaded again, and learn whether the event must wait for that.
+    /// Returns `Some` if a schema from a registry has rejected the event. Such a rejection is
+    /// *provisional*, because the registry may have a newer version that accepts the event.
+    /// With the result, the caller can request that the versions be loaded again, and learn
+    /// whether the event must wait for that.
     pub(super) fn provisional_verdict(&self) -> Option<ProvisionalVerdict> {
         if let Self::Schema(.., rejection) = self { rejection.provisional.clone() } else { None }
     }
 
-    /// Returns the error code, which also labels metrics, and the failure to show to the operator. `shape` and `max_event_size`
-    /// are only used in the message.
+    /// Returns the error code, which also labels metrics, and the failure to show to the operator.
+    /// `shape` and `max_event_size` are only used in the message.
     ///
     /// The failure is poison, except where the event itself may be valid: a column is missing, no
     /// schema version is loaded, the schema requires encryption, or the validator gave up. Those
@@ -188,7 +197,8 @@ fn schema_failure(
     rejection: &Rejection,
 ) -> (&'static str, Failure) {
     match &rejection.cause {
-        // The validator gave up at one of its limits on complexity. The event may be valid, so it is not poison.
+        // The validator gave up at one of its limits on complexity. The event may be valid, so it
+        // is not poison.
         RejectionCause::Violation(violation) if violation.is_inconclusive => {
             let message = format!(
                 "{}: the {part} cannot be checked against its {schema_kind}: {violation}",
@@ -211,8 +221,9 @@ fn schema_failure(
         // The schema requires encryption, which the relay cannot perform. The event is not at
         // fault, so the failure is fixable, and no policy drops it or makes it a dead letter.
         RejectionCause::EncryptionRule(failure) => ("encryption_rule", failure.clone()),
-        // No version of the schema is loaded, so the event was never checked and may be valid. It must not count as poison,
-        // because the relay can be configured to drop poison events or to make them dead letters.
+        // No version of the schema is loaded, so the event was never checked and may be valid. It
+        // must not count as poison, because the relay can be configured to drop poison
+        // events or to make them dead letters.
         RejectionCause::NoVersion(reason) => {
             let fix = reason.known_fix().unwrap_or("restore access to the schema registry");
             ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
@@ -224,7 +235,8 @@ fn schema_failure(
 fn missing_column_failure(shape: &Shape, column: &str) -> Failure {
     let route_fix =
         "correct the route that refers to it (without `key`, a route refers to `aggregate_id`)";
-    // `shape.schema` is the table's PostgreSQL schema. It is empty for a logical message, which has no table to alter.
+    // `shape.schema` is the table's PostgreSQL schema. It is empty for a logical message, which has
+    // no table to alter.
     let fix = if shape.schema.is_empty() {
         route_fix.to_owned()
     } else {

@@ -1,5 +1,5 @@
-//! Defines the result of routing: a [`RoutedEvent`], which has everything that a sink needs to send one message. The
-//! router creates it, and the core passes it to the sink.
+//! Defines the result of routing: a [`RoutedEvent`], which has everything that a sink needs to send
+//! one message. The router creates it, and the core passes it to the sink.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,21 +26,24 @@ impl RouteIndex {
 /// Where an event goes within its sink.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
-    /// A topic, SQS queue, NATS subject or HTTP path, which is valid under its sink's [`NameRules`](crate::config::NameRules).
+    /// A topic, SQS queue, NATS subject or HTTP path, which is valid under its sink's
+    /// [`NameRules`](crate::config::NameRules).
     Topic(Arc<str>),
-    /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it, each
-    /// of at most 255 bytes.
+    /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it,
+    /// each of at most 255 bytes.
     Exchange { exchange: Arc<str>, routing_key: Arc<str> },
 }
 
 impl Destination {
-    /// Shortens a result of [`Self::name`] for display: if the routing key is empty, `exchange orders, routing key ` becomes
-    /// `exchange orders`. The database and the headers of dead letters keep the full name.
+    /// Shortens a result of [`Self::name`] for display: if the routing key is empty, `exchange
+    /// orders, routing key ` becomes `exchange orders`. The database and the headers of dead
+    /// letters keep the full name.
     pub fn label(name: &str) -> &str {
         name.strip_suffix(", routing key ").unwrap_or(name)
     }
 
-    /// Returns the name by which logs, errors and commands identify the destination. The name is not quoted.
+    /// Returns the name by which logs, errors and commands identify the destination. The name is
+    /// not quoted.
     pub fn name(&self) -> Cow<'_, str> {
         match self {
             Self::Topic(topic) => Cow::Borrowed(topic),
@@ -54,7 +57,8 @@ impl Destination {
     }
 }
 
-/// The format of a message value. It follows from the payload column's type, unless the route encodes the value.
+/// The format of a message value. It follows from the payload column's type, unless the route
+/// encodes the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ContentKind {
     /// JSON, as from a `json` or `jsonb` column.
@@ -78,14 +82,17 @@ impl ContentKind {
 /// The header that names the value's media type. The RabbitMQ sink sends it as a message property.
 pub const CONTENT_TYPE: &str = "content-type";
 
-/// The headers of one event. The names are stored apart from the values, so that the events of a route can share them.
+/// The headers of one event. The names are stored apart from the values, so that the events of a
+/// route can share them.
 ///
-/// A header is omitted if the row lacks its column. If the column is NULL, the header is present with a null value.
+/// A header is omitted if the row lacks its column. If the column is NULL, the header is present
+/// with a null value.
 #[derive(Clone, Debug)]
 pub struct Headers {
     /// The names that the indexes in `values` refer to.
     pub names: Arc<[Box<str>]>,
-    /// The headers in the order in which they are sent, each as an index into `names` and a nullable value.
+    /// The headers in the order in which they are sent, each as an index into `names` and a
+    /// nullable value.
     pub values: SmallVec<[(u8, Option<Bytes>); 2]>,
 }
 
@@ -101,11 +108,12 @@ impl Headers {
 
 /// An outbox event with the message that one sink is to send for it.
 ///
-/// Everything here comes from the row or its commit, and never from a clock, so a redelivered message is identical to the
-/// original.
+/// Everything here comes from the row or its commit, and never from a clock, so a redelivered
+/// message is identical to the original.
 #[derive(Clone, Debug)]
 pub struct RoutedEvent {
-    /// The row's ID as text, including the padding of a `char(n)` column, which [`Self::message_id`] removes.
+    /// The row's ID as text, including the padding of a `char(n)` column, which
+    /// [`Self::message_id`] removes.
     pub id: Bytes,
     /// The route that matched the event.
     pub route: RouteIndex,
@@ -120,8 +128,8 @@ pub struct RoutedEvent {
     pub headers: Headers,
     /// The message timestamp, counted from the Unix epoch. With `None`, the broker assigns it.
     pub timestamp_micros: Option<i64>,
-    /// The Kafka partition that the row requests, if the route's `partition` setting names a column for that. Routing does not
-    /// check that the topic has this partition.
+    /// The Kafka partition that the row requests, if the route's `partition` setting names a
+    /// column for that. Routing does not check that the topic has this partition.
     pub partition: Option<u32>,
     /// The original row, for code that needs columns that are not part of the message.
     pub event: OutboxEvent,
@@ -131,7 +139,8 @@ pub struct RoutedEvent {
 }
 
 impl RoutedEvent {
-    /// Returns the value's media type, which is the `content-type` header if that is set, and otherwise follows from `content`.
+    /// Returns the value's media type, which is the `content-type` header if that is set, and
+    /// otherwise follows from `content`.
     pub fn content_type(&self) -> &[u8] {
         match self.headers.iter().find(|(name, _)| *name == CONTENT_TYPE) {
             Some((_, Some(value))) => value,
@@ -139,19 +148,22 @@ impl RoutedEvent {
         }
     }
 
-    /// Returns the event type, or `None` if it is NULL or the table has no such column. It is read from the row and not from the
-    /// message's `eventType` header, because a route can give that header another value.
+    /// Returns the event type, or `None` if it is NULL or the table has no such column. It is read
+    /// from the row and not from the message's `eventType` header, because a route can give
+    /// that header another value.
     pub fn event_type(&self) -> Option<&[u8]> {
         self.event.text(Role::EventType).map(|text| self.without_padding(Role::EventType, text))
     }
 
-    /// Returns the event ID in PostgreSQL's text format, without the padding of a `char(n)` column. A `bytea` ID thus stays in
-    /// hexadecimal. The message's `id` header can differ, because it has the decoded bytes or a Kafka Connect converter's output.
+    /// Returns the event ID in PostgreSQL's text format, without the padding of a `char(n)` column.
+    /// A `bytea` ID thus stays in hexadecimal. The message's `id` header can differ, because it
+    /// has the decoded bytes or a Kafka Connect converter's output.
     pub fn message_id(&self) -> Bytes {
         self.id.slice_ref(self.without_padding(Role::Id, &self.id))
     }
 
-    /// Removes the trailing spaces from `text`, the value of `role`, if the role's column is a `char(n)`.
+    /// Removes the trailing spaces from `text`, the value of `role`, if the role's column is a
+    /// `char(n)`.
     fn without_padding<'t>(&self, role: Role, text: &'t [u8]) -> &'t [u8] {
         let shape = &self.event.shape;
         let RoleSource::Column(index) = shape.role(role) else { return text };

@@ -1,17 +1,20 @@
-//! Implements the filters that transform a placeholder's value in a template, as in `${aggregate_type|lower}`.
+//! Implements the filters that transform a placeholder's value in a template, as in
+//! `${aggregate_type|lower}`.
 
 use serde::de::IgnoredAny;
 
 use crate::config::Filter;
 use crate::outbox::time_micros;
 
-/// The length of a W3C `traceparent` of version 0, with its version, two IDs and flags. Later versions may be longer.
+/// The length of a W3C `traceparent` of version 0, with its version, two IDs and flags. Later
+/// versions may be longer.
 const MIN_TRACEPARENT_BYTES: usize = 55;
 
-/// Applies `filter` to `buffer[start..]`. Returns `None` if that text is not valid input for the filter.
+/// Applies `filter` to `buffer[start..]`. Returns `None` if that text is not valid input for the
+/// filter.
 ///
-/// It works in place to avoid an allocation per event: a template for a destination's name, with its filters, is rendered
-/// again for every event.
+/// It works in place to avoid an allocation per event: a template for a destination's name, with
+/// its filters, is rendered again for every event.
 pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Option<()> {
     let text = buffer.get_mut(start..)?;
     let replacement = match filter {
@@ -27,11 +30,13 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase(),
         Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string(),
         Filter::EpochUs => parse_epoch_micros(text)?.to_string(),
-        // These two do not change the text. They matter when the placeholder is part of a JSON message: `text` has it quoted
-        // as a string, and `json` has it embedded as it is, for which it must be valid JSON.
+        // These two do not change the text. They matter when the placeholder is part of a JSON
+        // message: `text` has it quoted as a string, and `json` has it embedded as it is,
+        // for which it must be valid JSON.
         Filter::Text => return Some(()),
         Filter::Json => return is_json(text).then_some(()),
-        // A missing or malformed trace context gives empty text, so that it does not make the event undeliverable.
+        // A missing or malformed trace context gives empty text, so that it does not make the event
+        // undeliverable.
         Filter::Traceparent => extract_traceparent(text).unwrap_or_default().to_owned(),
     };
     buffer.truncate(start);
@@ -39,18 +44,21 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
     Some(())
 }
 
-/// Parses a UTC timestamp, in PostgreSQL's format or in ISO 8601, into microseconds since the Unix epoch.
+/// Parses a UTC timestamp, in PostgreSQL's format or in ISO 8601, into microseconds since the Unix
+/// epoch.
 fn parse_epoch_micros(text: &[u8]) -> Option<i64> {
     time_micros(text.strip_suffix(b"Z").unwrap_or(text))
 }
 
-/// Returns whether `text` is valid JSON. It builds no values, so it accepts numbers of any size and any depth of nesting.
+/// Returns whether `text` is valid JSON. It builds no values, so it accepts numbers of any size and
+/// any depth of nesting.
 pub(super) fn is_json(text: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(text).is_ok()
 }
 
-/// Extracts a W3C `traceparent` from `text`, which is either the bare value, or `java.util.Properties` with a line
-/// `traceparent=VALUE`. Only the value's length and characters are checked.
+/// Extracts a W3C `traceparent` from `text`, which is either the bare value, or
+/// `java.util.Properties` with a line `traceparent=VALUE`. Only the value's length and characters
+/// are checked.
 fn extract_traceparent(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     let property = text.lines().find_map(|line| {
@@ -111,8 +119,8 @@ mod tests {
 
     #[test]
     fn the_json_filter_passes_any_valid_json_unchanged() {
-        // A parser that built values would reject or alter these: deep nesting, huge numbers, a repeated name and a lone
-        // surrogate.
+        // A parser that built values would reject or alter these: deep nesting, huge numbers, a
+        // repeated name and a lone surrogate.
         let deep = format!("{}1e400{}", "[".repeat(10_000), "]".repeat(10_000));
         for json in
             ["{\"n\" : 18446744073709551623, \"n\":1.10}", "\"\\ud800\\u0000\"", " null", &deep]

@@ -1,4 +1,5 @@
-//! Implements a route's `headers_from` setting, which takes additional headers from a column of the row.
+//! Implements a route's `headers_from` setting, which takes additional headers from a column of the
+//! row.
 //!
 //! The column holds a JSON object or pairs. The events of a route share the names in their
 //! [`Headers`], so adding headers gives the event its own copy of that list.
@@ -13,8 +14,8 @@ use super::error::RoutingError;
 use super::event::Headers;
 use super::row::{Row, ValueSource};
 
-/// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers are not overwritten, and
-/// a NULL column adds nothing.
+/// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers
+/// are not overwritten, and a NULL column adds nothing.
 pub(super) fn add_json_members(
     row: &Row<'_>,
     column: &ValueSource,
@@ -41,8 +42,9 @@ pub(super) fn add_json_members(
 
 /// Adds a header for each pair in the column with the index `column`.
 ///
-/// If a header of the same name exists, the pair is ignored, unless that header is `replaceable`. That list has indexes into
-/// `headers.names`. With it, a route lets the row override the headers that the relay adds by default.
+/// If a header of the same name exists, the pair is ignored, unless that header is `replaceable`.
+/// That list has indexes into `headers.names`. With it, a route lets the row override the headers
+/// that the relay adds by default.
 pub(super) fn add_pairs(
     row: &Row<'_>,
     column: usize,
@@ -59,7 +61,8 @@ pub(super) fn add_pairs(
         let Some(existing_name) = names.get(usize::from(index)) else { return false };
         pairs.iter().any(|(name, _)| **name == **existing_name)
     };
-    // Remove the headers that the pairs replace, and then the pairs that collide with a remaining header.
+    // Remove the headers that the pairs replace, and then the pairs that collide with a remaining
+    // header.
     headers.values.retain(|(index, _)| !(replaceable.contains(index) && is_in_pairs(*index)));
     pairs.retain(|(name, _)| headers.iter().all(|(existing_name, _)| existing_name != *name));
 
@@ -78,8 +81,8 @@ pub(super) fn add_pairs(
     Ok(())
 }
 
-/// Returns the index that `name` gets when it is appended to `names`. Returns `None` if that index does not fit into a `u8`,
-/// or if the name contains a zero byte, which no Kafka client can send.
+/// Returns the index that `name` gets when it is appended to `names`. Returns `None` if that index
+/// does not fit into a `u8`, or if the name contains a zero byte, which no Kafka client can send.
 fn next_header_index(names: &[Box<str>], name: &str) -> Option<u8> {
     if name.contains('\0') {
         return None;
@@ -87,8 +90,9 @@ fn next_header_index(names: &[Box<str>], name: &str) -> Option<u8> {
     u8::try_from(names.len()).ok()
 }
 
-/// Converts a JSON value into a header value. A string is unescaped, `null` gives `Some(None)`, and any other value keeps
-/// its JSON text. Returns `None` for a string that is not valid Unicode, such as a lone surrogate.
+/// Converts a JSON value into a header value. A string is unescaped, `null` gives `Some(None)`, and
+/// any other value keeps its JSON text. Returns `None` for a string that is not valid Unicode, such
+/// as a lone surrogate.
 fn header_value(json: &str) -> Option<Option<Bytes>> {
     match json {
         "null" => Some(None),

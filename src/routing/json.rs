@@ -1,6 +1,8 @@
-//! Builds the JSON that a route's `value` setting describes, for routes without a Kafka Connect converter.
+//! Builds the JSON that a route's `value` setting describes, for routes without a Kafka Connect
+//! converter.
 //!
-//! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact text.
+//! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact
+//! text.
 //!
 //! The setting is a template, or a possibly nested object of templates.
 
@@ -70,7 +72,8 @@ impl JsonTemplate {
         Self::Text(Template::bind(template, shape))
     }
 
-    /// Returns whether the value needs a column that the shape lacks. An object never does, because it omits such members.
+    /// Returns whether the value needs a column that the shape lacks. An object never does, because
+    /// it omits such members.
     fn lacks_a_column(&self) -> bool {
         match self {
             Self::Value(source, _) => source.is_missing(),
@@ -109,7 +112,8 @@ impl JsonTemplate {
 }
 
 impl JsonEncoding {
-    /// Chooses the encoding by the last filter of `source`, or by its column's type if it has no filter.
+    /// Chooses the encoding by the last filter of `source`, or by its column's type if it has no
+    /// filter.
     fn for_source(source: &ValueSource) -> Self {
         let type_oid = match source {
             ValueSource::Column { type_oid, .. } => *type_oid,
@@ -133,14 +137,16 @@ impl JsonEncoding {
         }
     }
 
-    /// Appends the value of `source` in `row`, and returns `true`. For a NULL, it appends nothing and returns `false`.
+    /// Appends the value of `source` in `row`, and returns `true`. For a NULL, it appends nothing
+    /// and returns `false`.
     pub(super) fn write(
         self,
         row: &Row<'_>,
         source: &ValueSource,
         into: &mut Vec<u8>,
     ) -> Result<bool, RoutingError> {
-        // `message_bytes` has already converted PostgreSQL's text: a `bytea` is decoded, and a boolean is `true` or `false`.
+        // `message_bytes` has already converted PostgreSQL's text: a `bytea` is decoded, and a
+        // boolean is `true` or `false`.
         let Some(value) = row.message_bytes(source)? else { return Ok(false) };
         match self {
             Self::Text => write_json_string(require_utf8(&value)?, into),
@@ -169,7 +175,8 @@ pub(super) fn write_json_string(text: &str, into: &mut Vec<u8>) {
     serde_json::to_writer(into, text).ok();
 }
 
-/// Converts `text` to a string. If it is not UTF-8, the error names the message's `value` as the part that is at fault.
+/// Converts `text` to a string. If it is not UTF-8, the error names the message's `value` as the
+/// part that is at fault.
 pub(super) fn require_utf8(text: &[u8]) -> Result<&str, RoutingError> {
     std::str::from_utf8(text).map_err(|_| RoutingError::NotUtf8("value"))
 }

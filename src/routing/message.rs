@@ -1,4 +1,5 @@
-//! Builds a message's value, timestamp and partition from a row. The route provides the destination, key and headers.
+//! Builds a message's value, timestamp and partition from a row. The route provides the
+//! destination, key and headers.
 //!
 //! The value is the first of these that applies:
 //!
@@ -28,15 +29,17 @@ pub(super) struct MessageBuilder {
     pub(super) payload: ValueSource,
     /// Whether the payload itself is JSON, text or binary.
     payload_kind: ContentKind,
-    /// Whether the `value` setting or a converter makes the value JSON. This overrides `payload_kind`.
+    /// Whether the `value` setting or a converter makes the value JSON. This overrides
+    /// `payload_kind`.
     is_json: bool,
-    /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and `payload_kind`. For Avro, the route sets
-    /// this field after [`Self::bind`], and encodes the value that this builder returns.
+    /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and
+    /// `payload_kind`. For Avro, the route sets this field after [`Self::bind`], and encodes
+    /// the value that this builder returns.
     pub(super) is_binary: bool,
     /// The route's `value` setting, which builds JSON to send in place of the payload.
     value: Option<JsonTemplate>,
-    /// The Kafka Connect converter for the value, if any. It reads its input directly from the row, so the fields `value` and
-    /// `payload` play no part in its output.
+    /// The Kafka Connect converter for the value, if any. It reads its input directly from the
+    /// row, so the fields `value` and `payload` play no part in its output.
     value_encoder: Option<Encoder>,
     /// Whether a blank payload gives a null value.
     makes_tombstones: bool,
@@ -65,17 +68,19 @@ impl MessageBuilder {
     /// The route's list of header names starts with the `header_count` configured headers, and the
     /// CloudEvents headers follow them.
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, header_count: u8) -> Self {
-        // The payload and the partition are each configured as a template that is one placeholder, such as `${payload}`.
-        // The template's first part is therefore its only part.
+        // The payload and the partition are each configured as a template that is one placeholder,
+        // such as `${payload}`. The template's first part is therefore its only part.
         let default_template = || TemplateText::placeholder(Role::Payload.name());
         let template = config.payload.clone().unwrap_or_else(default_template);
         let payload =
             template.parts.first().map(|part| ValueSource::from_template_part(part, shape));
         let payload = payload.unwrap_or_else(|| ValueSource::Null(Role::Payload.name().into()));
-        // A converter encodes the JSON of the `value` setting or, without that setting, the payload alone.
+        // A converter encodes the JSON of the `value` setting or, without that setting, the payload
+        // alone.
         let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
         let content = match &payload {
-            // The filter in `${payload|json}` declares that the text is JSON, whatever the column's type.
+            // The filter in `${payload|json}` declares that the text is JSON, whatever the column's
+            // type.
             ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::Json) => {
                 ContentKind::Json
             }
@@ -96,7 +101,8 @@ impl MessageBuilder {
             payload_kind: content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
-            // The value stays raw bytes only if the payload is binary, and no `value` setting wraps it in JSON.
+            // The value stays raw bytes only if the payload is binary, and no `value` setting wraps
+            // it in JSON.
             is_binary: bytes_bypass_converter
                 && content == ContentKind::Binary
                 && config.value.is_none(),
@@ -105,13 +111,15 @@ impl MessageBuilder {
             value: config.value.as_ref().map(|value| JsonTemplate::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
             time: TimestampSource::bind(&config.timestamp, shape),
-            // If the row was written before the partition column was added, the key determines the partition.
+            // If the row was written before the partition column was added, the key determines the
+            // partition.
             partition: partition.filter(|source| !source.is_missing()),
             cloudevents: cloudevents.map(|config| CloudEvents::bind(config, shape, header_count)),
         }
     }
 
-    /// Builds the message for `row`. If the route sends CloudEvents, their headers are added to `headers`.
+    /// Builds the message for `row`. If the route sends CloudEvents, their headers are added to
+    /// `headers`.
     pub(super) fn build(
         &self,
         row: &Row<'_>,
@@ -135,8 +143,9 @@ impl MessageBuilder {
         let content = if is_structured { ContentKind::Json } else { data_kind };
 
         let partition = self.partition(row)?;
-        // The source discards values of a row that exceeds `max_event_size`, so no message value can be built. The `None`
-        // is never sent, because the router checks the size too, and reports the event as undeliverable.
+        // The source discards values of a row that exceeds `max_event_size`, so no message value
+        // can be built. The `None` is never sent, because the router checks the size too,
+        // and reports the event as undeliverable.
         let is_oversized = row.size_error().is_some();
         let value =
             if is_oversized { None } else { self.build_value(row, cloudevent_time_micros)? };
@@ -172,7 +181,8 @@ impl MessageBuilder {
         Ok(Some(json.into()))
     }
 
-    /// Returns the partition number in `row`, or `None` if there is no partition column or it is NULL.
+    /// Returns the partition number in `row`, or `None` if there is no partition column or it is
+    /// NULL.
     pub(super) fn partition(&self, row: &Row<'_>) -> Result<Option<u32>, RoutingError> {
         let Some(source) = &self.partition else { return Ok(None) };
         let Some(text) = row.text(source)? else { return Ok(None) };
@@ -184,8 +194,9 @@ impl MessageBuilder {
         }
     }
 
-    /// Returns whether the payload is NULL, or text that has no character above U+0020, the space. That is how Java's
-    /// `String.trim` defines whitespace. A binary payload is blank only if it is NULL.
+    /// Returns whether the payload is NULL, or text that has no character above U+0020, the space.
+    /// That is how Java's `String.trim` defines whitespace. A binary payload is blank only if
+    /// it is NULL.
     fn has_blank_payload(&self, row: &Row<'_>) -> Result<bool, RoutingError> {
         Ok(match row.text(&self.payload)? {
             None => true,

@@ -1,8 +1,9 @@
 //! Extracts an event's ordering key from its row, and hashes it.
 //!
-//! A key consists of the table and a list of *parts*: the values of the table's `order_by` columns, or by default the
-//! aggregate type and ID. The core identifies a key by its hash. A collision is harmless, because it only orders two keys
-//! that could have been independent. The hash is the same in every process, so decisions based on it are reproducible.
+//! A key consists of the table and a list of *parts*: the values of the table's `order_by` columns,
+//! or by default the aggregate type and ID. The core identifies a key by its hash. A collision is
+//! harmless, because it only orders two keys that could have been independent. The hash is the same
+//! in every process, so decisions based on it are reproducible.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, Hasher};
@@ -21,7 +22,8 @@ const SEED: u64 = 0x7067_6f75_7462_6f78;
 #[derive(Debug)]
 pub struct KeyExtractor {
     hasher: FixedState,
-    /// The hash of the table's qualified name. It is part of every key's hash, so that tables do not share keys.
+    /// The hash of the table's qualified name. It is part of every key's hash, so that tables do
+    /// not share keys.
     table_hash: u64,
     parts: Vec<PartSource>,
 }
@@ -31,13 +33,15 @@ pub struct KeyExtractor {
 struct PartSource {
     /// `None` if the table does not provide this role. The part is then always NULL.
     source: Option<ValueSource>,
-    /// Whether a value in this part suffices to give the row an ordering key. If all such parts are NULL, it has none.
+    /// Whether a value in this part suffices to give the row an ordering key. If all such parts
+    /// are NULL, it has none.
     is_sufficient: bool,
 }
 
 impl KeyExtractor {
-    /// Creates an extractor for the columns `order_by`, or for the aggregate type and ID if that list is empty. In the second
-    /// case, the type is optional, but a row without an aggregate ID has no ordering key.
+    /// Creates an extractor for the columns `order_by`, or for the aggregate type and ID if that
+    /// list is empty. In the second case, the type is optional, but a row without an aggregate
+    /// ID has no ordering key.
     pub fn new(shape: &Shape, order_by: &[String]) -> Self {
         let role_source = |role: Role| match ValueSource::resolve(role.name(), shape) {
             // The table has no column for the role, or the configuration sets the role to `null`.
@@ -61,7 +65,8 @@ impl KeyExtractor {
         Self { hasher, table_hash, parts }
     }
 
-    /// Returns the hash of the row's ordering key, or `None` if it has none. Fails if a part cannot be read.
+    /// Returns the hash of the row's ordering key, or `None` if it has none. Fails if a part cannot
+    /// be read.
     pub(super) fn key_hash(&self, row: &Row<'_>) -> Result<Option<u64>, RoutingError> {
         let mut hasher = self.hasher.build_hasher();
         hasher.write_u64(self.table_hash);
@@ -76,14 +81,16 @@ impl KeyExtractor {
         Ok(has_key.then(|| hasher.finish()))
     }
 
-    /// Returns the hash of the event's ordering key, or `None` if it has none or a part cannot be read.
+    /// Returns the hash of the event's ordering key, or `None` if it has none or a part cannot be
+    /// read.
     pub fn event_key_hash(&self, event: &OutboxEvent) -> Option<u64> {
         // A `Row` requires a transaction, but a key never depends on it, so an empty one serves.
         self.key_hash(&Row::new(event, &Transaction::default())).unwrap_or_default()
     }
 
-    /// Describes the key in terms of columns, for code that has to compute it in SQL. A part that is the same in every row,
-    /// such as an aggregate type that the configuration fixes, is left out.
+    /// Describes the key in terms of columns, for code that has to compute it in SQL. A part that
+    /// is the same in every row, such as an aggregate type that the configuration fixes, is
+    /// left out.
     pub fn columns(&self) -> KeyColumns {
         let mut parts = Vec::new();
         let mut sufficient_parts = Some(Vec::new());
@@ -96,8 +103,9 @@ impl KeyExtractor {
                 Some(ValueSource::JsonMember(index, path)) => {
                     KeyPart { column: *index, path: path.clone() }
                 }
-                // Any other source is treated as a constant that is never NULL. If a value in this part suffices for a key,
-                // every row has one, which `sufficient_parts` expresses as `None`.
+                // Any other source is treated as a constant that is never NULL. If a value in this
+                // part suffices for a key, every row has one, which
+                // `sufficient_parts` expresses as `None`.
                 Some(_) => {
                     if *is_sufficient {
                         sufficient_parts = None;
@@ -113,7 +121,8 @@ impl KeyExtractor {
         KeyColumns { parts, sufficient_parts }
     }
 
-    /// Returns the values of the key's parts in order, with `None` for a NULL. Returns `Ok(None)` if the row has no key.
+    /// Returns the values of the key's parts in order, with `None` for a NULL. Returns `Ok(None)`
+    /// if the row has no key.
     pub(super) fn part_values(
         &self,
         row: &Row<'_>,
@@ -135,7 +144,8 @@ impl KeyExtractor {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyColumns {
     pub parts: Vec<KeyPart>,
-    /// A row has an ordering key if at least one of these parts is not NULL. `None` means that every row has one.
+    /// A row has an ordering key if at least one of these parts is not NULL. `None` means that
+    /// every row has one.
     pub sufficient_parts: Option<Vec<KeyPart>>,
 }
 
@@ -149,11 +159,12 @@ pub struct KeyPart {
 }
 
 impl KeyColumns {
-    /// Returns a text for the column at `index` from which the key parts `values` would be extracted. `values` has one entry
-    /// for each of `self.parts`. A resend uses this to build a stand-in row when its query has selected only those parts.
+    /// Returns a text for the column at `index` from which the key parts `values` would be
+    /// extracted. `values` has one entry for each of `self.parts`. A resend uses this to build
+    /// a stand-in row when its query has selected only those parts.
     ///
-    /// If the key uses JSON members of the column, the result is an object with only those members. Returns `None`, for NULL,
-    /// if the key does not use the column.
+    /// If the key uses JSON members of the column, the result is an object with only those members.
+    /// Returns `None`, for NULL, if the key does not use the column.
     pub fn reconstruct_column(&self, index: usize, values: &[Option<String>]) -> Option<String> {
         let parts = self.parts.iter().zip(values).filter(|(part, _)| part.column == index);
         let mut object = serde_json::Value::Null;
@@ -176,9 +187,11 @@ impl KeyColumns {
     }
 }
 
-/// Computes the same hash as [`KeyExtractor::key_hash`], from a table's name and the values of the key's parts.
+/// Computes the same hash as [`KeyExtractor::key_hash`], from a table's name and the values of the
+/// key's parts.
 ///
-/// An empty `parts` gives a hash that no event has. Callers use it to refer to all keys of the table at once.
+/// An empty `parts` gives a hash that no event has. Callers use it to refer to all keys of the
+/// table at once.
 pub fn ordering_hash(schema: &str, table: &str, parts: &[Option<Bytes>]) -> u64 {
     let state = FixedState::with_seed(SEED);
     let mut hasher = state.build_hasher();

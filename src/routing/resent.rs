@@ -1,5 +1,5 @@
-//! Prepares a routed event for a resend. The event gets a header that identifies it as resent, and goes to another
-//! destination if the operator has chosen one.
+//! Prepares a routed event for a resend. The event gets a header that identifies it as resent, and
+//! goes to another destination if the operator has chosen one.
 
 use std::sync::Arc;
 
@@ -9,8 +9,9 @@ use super::dead_letter::override_headers;
 use super::event::{Destination, RoutedEvent};
 use crate::config::{RouteConfig, TargetConfig};
 
-/// The header that distinguishes a resent message from the original. Its value is the time at which the resend was
-/// requested, and not the time of sending, so that a redelivery of the resent message is identical to it.
+/// The header that distinguishes a resent message from the original. Its value is the time at which
+/// the resend was requested, and not the time of sending, so that a redelivery of the resent
+/// message is identical to it.
 pub const RESENT_HEADER: &str = "pgoutbox-resent";
 
 /// The destination that a resend uses in place of each event's routed destination.
@@ -23,8 +24,9 @@ pub enum ResendRedirect {
 }
 
 impl ResendRedirect {
-    /// Whether one of `routes` can send events or dead letters to this topic or exchange. A route's destination is a template,
-    /// so a route to `orders.${region}` overlaps with the topic `orders.eu`.
+    /// Whether one of `routes` can send events or dead letters to this topic or exchange. A route's
+    /// destination is a template, so a route to `orders.${region}` overlaps with the topic
+    /// `orders.eu`.
     pub fn overlaps(&self, routes: &[RouteConfig]) -> bool {
         let can_send_here = |target: &TargetConfig| match (self, target) {
             (Self::Topic(name), TargetConfig::Topic { topic, .. }) => topic.can_produce(name),
@@ -38,8 +40,8 @@ impl ResendRedirect {
         })
     }
 
-    /// Returns the destination for an event that is normally routed to `original`. Returns `None` if one of the two is a topic
-    /// and the other an exchange.
+    /// Returns the destination for an event that is normally routed to `original`. Returns `None`
+    /// if one of the two is a topic and the other an exchange.
     pub fn redirect(&self, original: &Destination) -> Option<Destination> {
         match (self, original) {
             (Self::Topic(topic), Destination::Topic(_)) => {
@@ -58,8 +60,9 @@ impl ResendRedirect {
 }
 
 impl RoutedEvent {
-    /// Adds the resend header with the time `requested_at`, and redirects the event to `target` if that is given. Returns `None`
-    /// if `target` is the wrong kind of destination for the event's sink.
+    /// Adds the resend header with the time `requested_at`, and redirects the event to `target` if
+    /// that is given. Returns `None` if `target` is the wrong kind of destination for the
+    /// event's sink.
     pub fn into_resent(self, requested_at: &str, target: Option<&ResendRedirect>) -> Option<Self> {
         let headers =
             override_headers(&self.headers, &[(RESENT_HEADER, Some(requested_at.to_owned()))]);
@@ -67,7 +70,8 @@ impl RoutedEvent {
         Some(Self {
             destination: target.redirect(&self.destination)?,
             headers,
-            // The partition that the route has chosen may not exist in the new topic, so the sink chooses one by the key.
+            // The partition that the route has chosen may not exist in the new topic, so the sink
+            // chooses one by the key.
             partition: None,
             ..self
         })

@@ -1,4 +1,5 @@
-//! Implements one route: its conditions, its headers and its schemas. The router calls it for each step of building a message.
+//! Implements one route: its conditions, its headers and its schemas. The router calls it for each
+//! step of building a message.
 //!
 //! A header is omitted if the shape lacks its column.
 //!
@@ -32,32 +33,38 @@ use crate::schema::RecordPart;
 pub(super) struct Route {
     /// The route's position in the configuration.
     pub(super) index: RouteIndex,
-    /// The conditions of `match`, each with the value that it tests and the values that it accepts. All must hold.
+    /// The conditions of `match`, each with the value that it tests and the values that it
+    /// accepts. All must hold.
     pub(super) conditions: Vec<(ValueSource, MatchConfig)>,
     pub(super) sink: SinkIndex,
     /// Provides the destination and the message key. It is `None` if the route drops its events.
     pub(super) target: Option<Target>,
-    /// The names of the configured headers, followed by those for CloudEvents, Avro schema IDs and the trace context. An
-    /// event refers to them by index.
+    /// The names of the configured headers, followed by those for CloudEvents, Avro schema IDs and
+    /// the trace context. An event refers to them by index.
     header_names: Arc<[Box<str>]>,
     headers: Vec<Header>,
-    /// Encodes the event ID exactly as the message's ID header has it. The command `verify` needs those bytes to find the
-    /// event's record in the broker.
+    /// Encodes the event ID exactly as the message's ID header has it. The command `verify` needs
+    /// those bytes to find the event's record in the broker.
     pub(super) id_header_encoder: Encoder,
     /// The column with additional headers, as a JSON object or as pairs.
     headers_from: Option<ValueSource>,
-    /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from` replaces them.
+    /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from`
+    /// replaces them.
     default_header_indexes: Vec<u8>,
-    /// The index of the column in which the Cassandra source passes headers of its own. Other sources have no such column.
+    /// The index of the column in which the Cassandra source passes headers of its own. Other
+    /// sources have no such column.
     source_headers: Option<usize>,
     /// Builds the message's value, timestamp and partition.
     pub(super) message: MessageBuilder,
-    /// The bytes with a schema registry ID that precede each value. They come from the setting `schema`, which only labels a
-    /// value with that ID, and does not encode it. Without that setting, they are empty.
+    /// The bytes with a schema registry ID that precede each value. They come from the setting
+    /// `schema`, which only labels a value with that ID, and does not encode it. Without that
+    /// setting, they are empty.
     schema_id_prefix: Bytes,
-    /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode the key and value.
+    /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode
+    /// the key and value.
     pub(super) schemas: RouteSchemas,
-    /// Turns the column that the setting `trace_context` names into headers for distributed tracing.
+    /// Turns the column that the setting `trace_context` names into headers for distributed
+    /// tracing.
     trace_context: Option<TraceContext>,
 }
 
@@ -67,20 +74,23 @@ struct Header {
     /// The index of the header's name in `Route::header_names`.
     index: u8,
     value: Encoder,
-    /// The header's template, if it has the form `${column|traceparent}`, which extracts a W3C trace context from the column.
-    /// The header is omitted if that gives no text, because tracing libraries treat an empty header as a broken context.
+    /// The header's template, if it has the form `${column|traceparent}`, which extracts a W3C
+    /// trace context from the column. The header is omitted if that gives no text, because
+    /// tracing libraries treat an empty header as a broken context.
     traceparent: Option<Template>,
 }
 
 impl Route {
-    /// Binds `config` to `shape`. The caller must have checked the conditions on the table's name (`@table`). They are left
-    /// out here, so that tables with the same columns can share the result.
+    /// Binds `config` to `shape`. The caller must have checked the conditions on the table's name
+    /// (`@table`). They are left out here, so that tables with the same columns can share the
+    /// result.
     pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Self {
         let conditions = config.matches.iter().filter(|condition| !condition.tests_table_name());
         let conditions = conditions.map(|condition| {
             let source = ValueSource::resolve(&condition.column, shape);
             match source {
-                // A condition can spell a boolean in several ways, which are normalized to `true` and `false`.
+                // A condition can spell a boolean in several ways, which are normalized to `true`
+                // and `false`.
                 ValueSource::Column { type_oid: types::BOOL, .. } => {
                     (source, condition.accepts.for_boolean())
                 }
@@ -88,7 +98,8 @@ impl Route {
             }
         });
 
-        // Each configured header is a name and a template. Its position in the list is also its index in `header_names`.
+        // Each configured header is a name and a template. Its position in the list is also its
+        // index in `header_names`.
         let headers = (0..=u8::MAX).zip(&config.headers);
         let converters = &config.message.converters;
         let headers = headers.filter_map(|(index, (_, text))| {
@@ -101,7 +112,8 @@ impl Route {
             let value = Encoder::bind(text, converters.headers, converters, shape);
             Some(Header { index, value, traceparent })
         });
-        // A setting that names a column is stored as the template `${column}`, so its first part is its only part.
+        // A setting that names a column is stored as the template `${column}`, so its first part is
+        // its only part.
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());
         let headers_from = headers_from.map(|part| ValueSource::from_template_part(part, shape));
 
@@ -126,7 +138,8 @@ impl Route {
         let cloudevents_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
 
         let mut header_names = names.chain(cloudevents_names).collect();
-        // This call and `TraceContext::bind` below append the names of the headers that they add to messages.
+        // This call and `TraceContext::bind` below append the names of the headers that they add to
+        // messages.
         let schemas = RouteSchemas::bind(config, &mut header_names);
         let has_avro_value = schemas.value.is_some();
         if has_avro_value {
@@ -152,7 +165,8 @@ impl Route {
             default_header_indexes: (0..=u8::MAX)
                 .zip(&config.headers)
                 .filter_map(|(index, (_, text))| {
-                    // A default header is not written in the configuration file, so it has no line and column there.
+                    // A default header is not written in the configuration file, so it has no line
+                    // and column there.
                     let is_default = text.location == Location::default();
                     is_default.then_some(index)
                 })
@@ -167,8 +181,9 @@ impl Route {
         }
     }
 
-    /// Returns whether `row` meets all conditions. A NULL meets no condition. The conditions on the column with the index
-    /// `checked_column` are skipped, because the caller knows that they hold.
+    /// Returns whether `row` meets all conditions. A NULL meets no condition. The conditions on the
+    /// column with the index `checked_column` are skipped, because the caller knows that they
+    /// hold.
     ///
     /// A value that cannot be read is an error only if all readable values meet their conditions.
     pub(super) fn matches(
@@ -193,9 +208,9 @@ impl Route {
         }
     }
 
-    /// Validates the payload against the route's JSON Schema, and encodes `key` and `value` in Avro, as far as the route has
-    /// those schemas. A tombstone is not validated. Avro may add schema IDs to `headers`. This also fails if an encryption rule
-    /// holds the event.
+    /// Validates the payload against the route's JSON Schema, and encodes `key` and `value` in
+    /// Avro, as far as the route has those schemas. A tombstone is not validated. Avro may add
+    /// schema IDs to `headers`. This also fails if an encryption rule holds the event.
     pub(super) fn apply_schemas(
         &self,
         row: &Row<'_>,
@@ -217,8 +232,9 @@ impl Route {
         {
             let payload = row.message_bytes(&self.message.payload)?;
             let payload = payload.as_deref().unwrap_or(b"null");
-            // `subjects` has the loaded versions of the schema, and `try_versions` tries them until one accepts the payload.
-            // Its first argument is a topic. That is empty here, because a route's JSON Schema is the same for all topics.
+            // `subjects` has the loaded versions of the schema, and `try_versions` tries them until
+            // one accepts the payload. Its first argument is a topic. That is empty
+            // here, because a route's JSON Schema is the same for all topics.
             let validation = subjects.try_versions("", |version| match version.json() {
                 Some(schema) => schema.validate(payload),
                 // This version is not a JSON Schema, so there is nothing to validate against.
@@ -237,8 +253,9 @@ impl Route {
         Ok(())
     }
 
-    /// Prepends the route's schema ID to `value`, which makes it binary, and returns the new value and content kind. Both are
-    /// unchanged if the value is null, or if the route has no schema ID.
+    /// Prepends the route's schema ID to `value`, which makes it binary, and returns the new value
+    /// and content kind. Both are unchanged if the value is null, or if the route has no schema
+    /// ID.
     pub(super) fn prepend_schema_id(
         &self,
         value: Option<Bytes>,
@@ -252,7 +269,8 @@ impl Route {
         }
     }
 
-    /// Builds the headers of `row`: the configured ones, the trace context, the source's, and those of `headers_from`.
+    /// Builds the headers of `row`: the configured ones, the trace context, the source's, and those
+    /// of `headers_from`.
     pub(super) fn headers(&self, row: &Row<'_>) -> Result<Headers, RoutingError> {
         let mut values = SmallVec::new();
         for Header { index, value, traceparent } in &self.headers {

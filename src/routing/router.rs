@@ -1,11 +1,14 @@
-//! Implements the [`Router`], which finds an event's route and builds its message, or explains why that is impossible.
+//! Implements the [`Router`], which finds an event's route and builds its message, or explains why
+//! that is impossible.
 //!
 //! The core routes every event with it. Checks and commands also ask it which columns the routes
 //! need.
 //!
 //! - `plans` caches the plan of each shape.
-//! - `locate` determines an event's destination, key and partition without building its message value.
-//! - `schema_updates` tells the core when schema registries have been asked for new versions, so that it can retry events.
+//! - `locate` determines an event's destination, key and partition without building its message
+//!   value.
+//! - `schema_updates` tells the core when schema registries have been asked for new versions, so
+//!   that it can retry events.
 //!
 //! For a logical message, the prefix takes the place of the table's name, and the members of its
 //! JSON content take the place of columns.
@@ -52,7 +55,8 @@ pub enum Routed {
 
 /// The outcome of routing a row that is only borrowed from its event.
 enum RowOutcome<F> {
-    /// The message is built. The closure takes ownership of the event, and returns the complete [`RoutedEvent`].
+    /// The message is built. The closure takes ownership of the event, and returns the complete
+    /// [`RoutedEvent`].
     Deliver(F),
     Dropped(RouteIndex),
     Unmatched,
@@ -68,26 +72,30 @@ pub struct Undeliverable {
     /// The error code. It comes from a bounded set, so it can label metrics.
     pub code: &'static str,
     pub event: OutboxEvent,
-    /// The matching route. It is `None` if no route matches, or if a condition needs a value that cannot be read.
+    /// The matching route. It is `None` if no route matches, or if a condition needs a value that
+    /// cannot be read.
     pub route: Option<RouteIndex>,
     /// The route's sink.
     pub sink: Option<SinkIndex>,
     /// The name of the event's destination, or an empty string if that is unknown.
     pub destination: String,
-    /// The hash of the event's ordering key, if it has a readable one. The later events of that key must not overtake it.
+    /// The hash of the event's ordering key, if it has a readable one. The later events of that
+    /// key must not overtake it.
     pub ordering_key: Option<u64>,
-    /// Whether the event could belong to any key of its table or message prefix. That is so for a logical message whose content
-    /// cannot be read, and for a row whose columns are uncertain after a migration.
+    /// Whether the event could belong to any key of its table or message prefix. That is so for a
+    /// logical message whose content cannot be read, and for a row whose columns are uncertain
+    /// after a migration.
     pub has_unknown_key: bool,
-    /// This is set if the loaded schema versions reject the event, but the registry may have a newer one that accepts it. The
-    /// core uses it to have the versions fetched again before it treats the rejection as final.
+    /// This is set if the loaded schema versions reject the event, but the registry may have a
+    /// newer one that accepts it. The core uses it to have the versions fetched again before
+    /// it treats the rejection as final.
     pub provisional: Option<ProvisionalVerdict>,
 }
 
 /// Routes the events of one relay.
 ///
-/// Its methods take `&mut self` only to update the caches of plans and destination names. A result depends on nothing but
-/// the event, its transaction and the loaded schemas.
+/// Its methods take `&mut self` only to update the caches of plans and destination names. A result
+/// depends on nothing but the event, its transaction and the loaded schemas.
 #[derive(Debug)]
 pub struct Router {
     routes: Vec<RouteConfig>,
@@ -111,8 +119,9 @@ impl Router {
             on_unmatched: config.on_unmatched,
             unmatched_policy: match config.on_unmatched {
                 OnUnmatched::Halt => RejectionPolicy::Halt,
-                // With `drop`, an event that matches no route is discarded before any policy applies. That leaves the events
-                // whose conditions could not be evaluated. A route might match them, so they are parked.
+                // With `drop`, an event that matches no route is discarded before any policy
+                // applies. That leaves the events whose conditions could not be
+                // evaluated. A route might match them, so they are parked.
                 OnUnmatched::Park | OnUnmatched::Drop => RejectionPolicy::Park,
             },
             plans: PlanCache::default(),
@@ -122,7 +131,8 @@ impl Router {
 
     /// Finds the first route that matches `event`, and builds its message.
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
-        // Not even the route of such a row is known, so it must not be dropped or sent to a dead-letter destination.
+        // Not even the route of such a row is known, so it must not be dropped or sent to a
+        // dead-letter destination.
         if let Some(hold) = event.column_hold() {
             return Routed::Undeliverable(Undeliverable {
                 id: String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned(),
@@ -154,8 +164,9 @@ impl Router {
             }
             (Ok(RowOutcome::Dropped(route)), _) => return Routed::Dropped(event.clone(), route),
             (Ok(RowOutcome::Unmatched), _) => return Routed::Unmatched(event.clone()),
-            // The source discards values of a row that exceeds `max_event_size`, and such a row is never delivered. An error from
-            // `route_row` names whichever discarded value it read first. `size_error` names the largest, which explains the cause better.
+            // The source discards values of a row that exceeds `max_event_size`, and such a row is
+            // never delivered. An error from `route_row` names whichever discarded
+            // value it read first. `size_error` names the largest, which explains the cause better.
             (Ok(RowOutcome::Deliver(_)) | Err(RoutingError::TooLarge { .. }), Some(size_error)) => {
                 size_error
             }
@@ -164,11 +175,13 @@ impl Router {
         undeliverable(&mut plan, &row, &error, max_size, name_cache)
     }
 
-    /// Returns the policy for the rejected events of `route`, or with `None`, for events that have no route.
+    /// Returns the policy for the rejected events of `route`, or with `None`, for events that have
+    /// no route.
     pub fn rejection_policy(&self, route: Option<RouteIndex>) -> &RejectionPolicy {
         match route {
-            // All dead letters have the pseudo-route `DEAD_LETTER`. If one is rejected in turn, it has no further destination,
-            // and `DeadLetter(None)` keeps it in the table of parked events.
+            // All dead letters have the pseudo-route `DEAD_LETTER`. If one is rejected in turn, it
+            // has no further destination, and `DeadLetter(None)` keeps it in the table
+            // of parked events.
             Some(RouteIndex::DEAD_LETTER) => &RejectionPolicy::DeadLetter(None),
             Some(route) => {
                 let route = self.routes.get(usize::from(route.0));
@@ -178,14 +191,16 @@ impl Router {
         }
     }
 
-    /// Whether the route discards events for which RabbitMQ has no bound queue. Dead letters are never discarded.
+    /// Whether the route discards events for which RabbitMQ has no bound queue. Dead letters are
+    /// never discarded.
     pub fn drops_unroutable(&self, route: RouteIndex) -> bool {
         self.routes.get(usize::from(route.0)).is_some_and(|route| route.drops_unroutable)
     }
 
     /// Builds the dead letter for a permanently rejected event.
     ///
-    /// Returns `None` if the route has no dead-letter destination, or if its template gives no valid name for this row.
+    /// Returns `None` if the route has no dead-letter destination, or if its template gives no
+    /// valid name for this row.
     pub fn dead_letter(
         &mut self,
         event: &RoutedEvent,
@@ -197,8 +212,9 @@ impl Router {
 
     /// Routes a held or parked event again.
     ///
-    /// `dead_letter_cause` is set if the event has become a dead letter. It then goes to the dead-letter destination, and
-    /// never to the original one, because the later events of its key may already be there.
+    /// `dead_letter_cause` is set if the event has become a dead letter. It then goes to the
+    /// dead-letter destination, and never to the original one, because the later events of its
+    /// key may already be there.
     pub fn reroute(
         &mut self,
         event: OutboxEvent,
@@ -211,7 +227,8 @@ impl Router {
             return routed;
         }
 
-        // If no dead letter can be built, keep what is known about the event, and report it as undeliverable.
+        // If no dead letter can be built, keep what is known about the event, and report it as
+        // undeliverable.
         let (id, event, sink, destination) = match routed {
             Routed::Deliver(original) => match self.dead_letter(&original, cause) {
                 Some(letter) => return Routed::Deliver(letter),
@@ -258,9 +275,11 @@ impl Router {
         })
     }
 
-    /// Returns the values that form the event's ordering key, with `None` for a NULL. Returns `None` if the event has no key.
+    /// Returns the values that form the event's ordering key, with `None` for a NULL. Returns
+    /// `None` if the event has no key.
     ///
-    /// An event with an [unknown key](Undeliverable::has_unknown_key) gives an empty list, which stands for all keys.
+    /// An event with an [unknown key](Undeliverable::has_unknown_key) gives an empty list, which
+    /// stands for all keys.
     pub fn key_parts(
         &mut self,
         event: &OutboxEvent,
@@ -280,7 +299,8 @@ impl Router {
         }
     }
 
-    /// Returns the hash of the event's ordering key without routing the event, or `None` if it has no readable key.
+    /// Returns the hash of the event's ordering key without routing the event, or `None` if it has
+    /// no readable key.
     pub fn ordering_key(&mut self, event: &OutboxEvent) -> Option<u64> {
         let completed = event.with_former_key();
         let event = completed.as_ref().unwrap_or(event);
@@ -293,13 +313,15 @@ impl Router {
         self.plans.get_or_bind(shape, &self.routes, &self.source).ordering.columns()
     }
 
-    /// Returns the columns that the roles, routes and ordering key of this table use. A publication must include them.
+    /// Returns the columns that the roles, routes and ordering key of this table use. A publication
+    /// must include them.
     pub fn columns_needed(&self, shape: &Shape) -> Vec<String> {
         let roles = Role::ALL.map(Role::name).into_iter();
         resolve_column_names(shape, roles.chain(self.needed_names(shape).map(|(name, _)| name)))
     }
 
-    /// Returns the columns that determine an event's route and destination. Those that the shape lacks are left out.
+    /// Returns the columns that determine an event's route and destination. Those that the shape
+    /// lacks are left out.
     pub fn destination_columns(&self, shape: &Shape) -> Vec<String> {
         let references = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         let relevant =
@@ -307,12 +329,13 @@ impl Router {
         resolve_column_names(shape, relevant.map(|(name, ..)| name))
     }
 
-    /// Checks that the table has every column that the configuration refers to, and that the columns for message timestamps
-    /// have suitable types. Returns the first error.
+    /// Checks that the table has every column that the configuration refers to, and that the
+    /// columns for message timestamps have suitable types. Returns the first error.
     pub fn check_columns(&self, shape: &Shape) -> Result<(), ConfigError> {
         let roles = self.table_config(shape).into_iter().flat_map(|table| table.columns.values());
         let role_columns = roles.filter_map(|column| match column {
-            // The line and column of this setting are not recorded, which the default location expresses.
+            // The line and column of this setting are not recorded, which the default location
+            // expresses.
             ColumnConfig::Name(name) => Some((name.as_str(), Location::default())),
             // A role that is set to a constant or to `null` needs no column.
             ColumnConfig::Value(_) | ColumnConfig::Null => None,
@@ -328,7 +351,8 @@ impl Router {
 
         let known = shape.columns.iter().map(|column| column.name.as_str());
         let suggestion = did_you_mean(most_similar(column, known));
-        // A reference without a location in the file comes from a default, such as the default key or topic.
+        // A reference without a location in the file comes from a default, such as the default key
+        // or topic.
         let is_implicit = location == Location::default();
         let fix = match (column, is_implicit) {
             ("aggregate_id", true) => {
@@ -352,7 +376,8 @@ impl Router {
             let TimestampConfig::Column { column, unit } = &route.message.timestamp else {
                 continue;
             };
-            // The setting is stored as the template `${column}`, so its first part is its only part.
+            // The setting is stored as the template `${column}`, so its first part is its only
+            // part.
             let source =
                 column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
             let Some(ValueSource::Column { index, type_oid }) = source else { continue };
@@ -366,8 +391,9 @@ impl Router {
         Ok(())
     }
 
-    /// Returns the role and column names that the table's routes and `order_by` require, each with the location of the
-    /// reference in the configuration file. The default location means that it is unknown.
+    /// Returns the role and column names that the table's routes and `order_by` require, each with
+    /// the location of the reference in the configuration file. The default location means that
+    /// it is unknown.
     fn needed_names<'a>(&'a self, shape: &'a Shape) -> impl Iterator<Item = (&'a str, Location)> {
         let ordering = self.table_config(shape).into_iter().flat_map(|table| &table.order_by);
         let ordering = ordering.map(|name| (name.as_str(), Location::default()));
@@ -387,7 +413,8 @@ impl Router {
     }
 }
 
-/// Finds the route of `row`, and builds its message. The caller adds the event afterwards, because `row` still borrows it.
+/// Finds the route of `row`, and builds its message. The caller adds the event afterwards, because
+/// `row` still borrows it.
 fn route_row(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
@@ -400,8 +427,9 @@ fn route_row(
         row.check_defect(defect_column)?;
     }
 
-    // A dropped event needs no ID or payload, so it returns at once. A failure to find a route is kept in `matched_route`
-    // until the ID and the payload have been checked, because a missing one is reported in preference to that failure.
+    // A dropped event needs no ID or payload, so it returns at once. A failure to find a route is
+    // kept in `matched_route` until the ID and the payload have been checked, because a missing
+    // one is reported in preference to that failure.
     let matched_route = match plan.routes.first_match(row) {
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
         Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
@@ -409,7 +437,8 @@ fn route_row(
         Err(error) => Err(error),
     };
 
-    // The ID or payload may be absent because the row was too large, in which case the size is reported.
+    // The ID or payload may be absent because the row was too large, in which case the size is
+    // reported.
     let Some(id) = row.id() else { return Err(row.size_error().unwrap_or(RoutingError::NoId)) };
     if *row.event.shape.role(Role::Payload) == RoleSource::Missing {
         return Err(row.size_error().unwrap_or(RoutingError::NoPayload));
@@ -446,8 +475,8 @@ fn route_row(
     }))
 }
 
-/// Reports `row` as undeliverable because of `error`, with its route, destination and ordering key as far as they can
-/// still be determined.
+/// Reports `row` as undeliverable because of `error`, with its route, destination and ordering key
+/// as far as they can still be determined.
 fn undeliverable(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
@@ -476,14 +505,14 @@ fn undeliverable(
     })
 }
 
-/// Returns whether the shape is that of logical messages with unreadable content. A missing payload identifies them, because every
-/// outbox table is required to have a payload column.
+/// Returns whether the shape is that of logical messages with unreadable content. A missing payload
+/// identifies them, because every outbox table is required to have a payload column.
 fn is_unreadable_message(shape: &Shape) -> bool {
     *shape.role(Role::Payload) == RoleSource::Missing
 }
 
-/// Resolves the names of roles, columns and JSON members to the names of their columns, without duplicates. A name that
-/// has no column in `shape` is skipped.
+/// Resolves the names of roles, columns and JSON members to the names of their columns, without
+/// duplicates. A name that has no column in `shape` is skipped.
 fn resolve_column_names<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in names {

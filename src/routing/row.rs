@@ -1,7 +1,7 @@
 //! Resolves the names in a route to values of a row, for conditions, templates and ordering keys.
 //!
-//! A name is resolved once per shape into a [`ValueSource`]. A [`Row`] splits an event's tuple once, and then reads values
-//! in one of three formats. In each, `Ok(None)` stands for NULL.
+//! A name is resolved once per shape into a [`ValueSource`]. A [`Row`] splits an event's tuple
+//! once, and then reads values in one of three formats. In each, `Ok(None)` stands for NULL.
 //!
 //! | Method | Format | Main use |
 //! |---|---|---|
@@ -33,7 +33,8 @@ pub(super) enum ValueSource {
     Column { index: usize, type_oid: u32 },
     /// One value in a column of pairs, given by the column's index and the pair's name.
     PairValue(usize, String),
-    /// A member of a JSON column, given by the column's index and the names that lead to the member.
+    /// A member of a JSON column, given by the column's index and the names that lead to the
+    /// member.
     JsonMember(usize, Vec<String>),
     /// The literal text in a template, or a role's fixed value from the configuration.
     Constant(Bytes),
@@ -76,8 +77,8 @@ impl ValueSource {
         }
     }
 
-    /// Resolves `name` as a role, or else as a column's exact name, or else as `column.member`. A name in double quotes is
-    /// never a role.
+    /// Resolves `name` as a role, or else as a column's exact name, or else as `column.member`. A
+    /// name in double quotes is never a role.
     pub(super) fn resolve(name: &str, shape: &Shape) -> Self {
         let role = Role::ALL.into_iter().find(|role| role.name() == name);
         let find = |name: &str| shape.bindings.find(&shape.columns, name);
@@ -96,7 +97,8 @@ impl ValueSource {
         }
     }
 
-    /// Resolves a `path` of the form `column.member`. Returns `None` unless the column exists and can hold pairs or JSON.
+    /// Resolves a `path` of the form `column.member`. Returns `None` unless the column exists and
+    /// can hold pairs or JSON.
     fn resolve_member(path: &str, shape: &Shape) -> Option<Self> {
         let (column, name) = path.split_once('.')?;
         match Self::resolve(column, shape) {
@@ -136,8 +138,9 @@ impl ValueSource {
         if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column_index() }
     }
 
-    /// Returns a source that reads the column without the formatting for its type, such as trimming a `char(n)`. This is for
-    /// the payload, which must be sent unchanged. A `bytea` is still decoded from hexadecimal.
+    /// Returns a source that reads the column without the formatting for its type, such as trimming
+    /// a `char(n)`. This is for the payload, which must be sent unchanged. A `bytea` is still
+    /// decoded from hexadecimal.
     pub(super) fn into_opaque(self) -> Self {
         match self {
             Self::Column { index, type_oid } if type_oid != types::BYTEA => {
@@ -160,8 +163,9 @@ impl<'e> Row<'e> {
         Self { event, transaction, values: event.tuple.values().collect() }
     }
 
-    /// Returns a `TooLarge` error if the source has discarded any value because of `max_event_size`. The error names the
-    /// largest such value, because smaller ones may have been discarded along with it.
+    /// Returns a `TooLarge` error if the source has discarded any value because of
+    /// `max_event_size`. The error names the largest such value, because smaller ones may have
+    /// been discarded along with it.
     pub(super) fn size_error(&self) -> Option<RoutingError> {
         let sizes = self.values.iter().enumerate().filter_map(|(index, value)| match value {
             Value::Omitted(size) => Some((*size, index)),
@@ -182,7 +186,8 @@ impl<'e> Row<'e> {
             ValueSource::Column { index, type_oid: types::BPCHAR } => {
                 return Ok(self.raw_column(*index)?.map(unpadded).map(Cow::Borrowed));
             }
-            // PostgreSQL prints `t` and `f`, but conditions and consumers expect `true` and `false`.
+            // PostgreSQL prints `t` and `f`, but conditions and consumers expect `true` and
+            // `false`.
             ValueSource::Column { index, type_oid: types::BOOL } => {
                 match self.raw_column(*index)? {
                     Some(b"t") => "true".to_owned(),
@@ -218,14 +223,15 @@ impl<'e> Row<'e> {
                 Timestamp::from_micros(self.transaction.commit_time_micros).to_string()
             }
             ValueSource::Xid => self.transaction.xid.to_string(),
-            // A filter's input is always formatted as by `message_bytes`, so a filtered value has no separate text format.
+            // A filter's input is always formatted as by `message_bytes`, so a filtered value has
+            // no separate text format.
             ValueSource::Filtered(..) => return self.message_bytes(source),
         };
         Ok(Some(Cow::Owned(formatted.into_bytes())))
     }
 
-    /// Returns the value of `source` as it is sent to a broker. Unlike [`Row::text`], it decodes a `bytea`, and writes a
-    /// `timestamptz` in ISO 8601.
+    /// Returns the value of `source` as it is sent to a broker. Unlike [`Row::text`], it decodes a
+    /// `bytea`, and writes a `timestamptz` in ISO 8601.
     pub(super) fn message_bytes<'s>(
         &'s self,
         source: &'s ValueSource,
@@ -247,7 +253,8 @@ impl<'e> Row<'e> {
         }
     }
 
-    /// Appends [`Row::message_bytes`] with any filters applied, and returns `true`. For a NULL, it returns `false`.
+    /// Appends [`Row::message_bytes`] with any filters applied, and returns `true`. For a NULL, it
+    /// returns `false`.
     pub(super) fn append_unless_null(
         &self,
         source: &ValueSource,
@@ -261,7 +268,8 @@ impl<'e> Row<'e> {
         let start = into.len();
         into.extend_from_slice(&text);
         for filter in filters {
-            // The filter rewrites `into[start..]` in place, and returns `None` if that is not valid input for it.
+            // The filter rewrites `into[start..]` in place, and returns `None` if that is not valid
+            // input for it.
             if filter::apply(*filter, into, start).is_none() {
                 return Err(RoutingError::InvalidFilterInput(
                     self.source_name(source),
@@ -272,7 +280,8 @@ impl<'e> Row<'e> {
         Ok(true)
     }
 
-    /// Returns [`Row::message_bytes`] as `Bytes`, which share the row's buffer if the value needs no conversion.
+    /// Returns [`Row::message_bytes`] as `Bytes`, which share the row's buffer if the value needs
+    /// no conversion.
     pub(super) fn shared_bytes(&self, source: &ValueSource) -> Result<Option<Bytes>, RoutingError> {
         if let ValueSource::Constant(value) = source {
             return Ok(Some(value.clone()));
@@ -304,26 +313,29 @@ impl<'e> Row<'e> {
             }
             ValueSource::Null(name) => name.clone(),
             ValueSource::Filtered(source, _) => self.source_name(source),
-            // The other sources need no name. Errors about a NULL never concern constants or metadata such as `@lsn`, and
-            // the error for a missing column already includes its name.
+            // The other sources need no name. Errors about a NULL never concern constants or
+            // metadata such as `@lsn`, and the error for a missing column already
+            // includes its name.
             _ => String::new(),
         }
     }
 
-    /// Decodes the column of pairs at `index`. A NULL gives an empty list. Such columns hold message headers, so malformed
-    /// pairs are reported as invalid headers.
+    /// Decodes the column of pairs at `index`. A NULL gives an empty list. Such columns hold
+    /// message headers, so malformed pairs are reported as invalid headers.
     pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, RoutingError> {
         let Some(bytes) = self.raw_column(index)? else { return Ok(Vec::new()) };
         pairs::parse(bytes).ok_or_else(|| RoutingError::InvalidHeaders(self.column_name(index)))
     }
 
-    /// Returns `part`, which must be a slice of one of the row's values, as `Bytes` that share the row's buffer.
+    /// Returns `part`, which must be a slice of one of the row's values, as `Bytes` that share the
+    /// row's buffer.
     pub(super) fn slice_ref(&self, part: &[u8]) -> Bytes {
         self.event.tuple.slice_ref(part)
     }
 
-    /// Fails if the row was found malformed when it was read. The Cassandra backend appends a column for this, here at `index`,
-    /// which is NULL for a valid row, and otherwise explains the defect.
+    /// Fails if the row was found malformed when it was read. The Cassandra backend appends a
+    /// column for this, here at `index`, which is NULL for a valid row, and otherwise explains
+    /// the defect.
     pub(super) fn check_defect(&self, index: usize) -> Result<(), RoutingError> {
         match self.raw_column(index)? {
             Some(defect) => {
@@ -333,7 +345,8 @@ impl<'e> Row<'e> {
         }
     }
 
-    /// Returns the column at `index` exactly as the source sent it. Fails if the value was discarded or not sent.
+    /// Returns the column at `index` exactly as the source sent it. Fails if the value was
+    /// discarded or not sent.
     pub(super) fn raw_column(&self, index: usize) -> Result<Option<&'e [u8]>, RoutingError> {
         match self.values.get(index) {
             Some(Value::Text(text)) => Ok(Some(text)),
@@ -350,8 +363,9 @@ impl<'e> Row<'e> {
         column.map_or_else(|| format!("#{index}"), |column| column.name.clone())
     }
 
-    /// Decodes `text`, the value of the `bytea` column at `index`, from `\x` followed by two hexadecimal digits per byte. The
-    /// relay's SQL sessions set `bytea_output`, so no other format occurs.
+    /// Decodes `text`, the value of the `bytea` column at `index`, from `\x` followed by two
+    /// hexadecimal digits per byte. The relay's SQL sessions set `bytea_output`, so no other
+    /// format occurs.
     fn decode_bytea(&self, index: usize, text: &[u8]) -> Result<Vec<u8>, RoutingError> {
         let decode = || {
             let (digit_pairs, rest) = text.strip_prefix(b"\\x")?.as_chunks::<2>();
@@ -371,9 +385,9 @@ pub(super) fn unpadded(text: &[u8]) -> &[u8] {
     text.get(..end).unwrap_or(text)
 }
 
-/// Converts a `timestamptz` from `2026-01-02 01:04:05.678901+00`, its format in the relay's SQL sessions, to
-/// `2026-01-02T01:04:05.678901Z`. As in Debezium, the fraction always has six digits. Any other text, such as `infinity` or
-/// a year BC, is returned unchanged.
+/// Converts a `timestamptz` from `2026-01-02 01:04:05.678901+00`, its format in the relay's SQL
+/// sessions, to `2026-01-02T01:04:05.678901Z`. As in Debezium, the fraction always has six digits.
+/// Any other text, such as `infinity` or a year BC, is returned unchanged.
 fn iso_8601(text: &[u8]) -> Vec<u8> {
     const DATE_BYTES: usize = 10; // YYYY-MM-DD
     const TIME_BYTES: usize = 8; // HH:MM:SS
@@ -392,8 +406,9 @@ fn iso_8601(text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the value of `${@table}`, which is `schema.table` without quotes. For an event from `pg_logical_emit_message`, it is
-/// the message's prefix, which the shape stores as a table name with an empty schema.
+/// Returns the value of `${@table}`, which is `schema.table` without quotes. For an event from
+/// `pg_logical_emit_message`, it is the message's prefix, which the shape stores as a table name
+/// with an empty schema.
 pub(super) fn table_name(shape: &Shape) -> String {
     match shape.schema.as_str() {
         "" => shape.table.clone(),

@@ -1,11 +1,11 @@
 //! Holds a route's `json_schema` and `avro` settings, and encodes keys and values in Avro.
 //!
-//! A `Subjects` has the loaded versions of a schema, which may differ by topic. The *framing* says how a message carries
-//! the ID of its version: in a prefix of the encoded bytes, or in headers.
+//! A `Subjects` has the loaded versions of a schema, which may differ by topic. The *framing* says
+//! how a message carries the ID of its version: in a prefix of the encoded bytes, or in headers.
 //!
-//! A setting's `subjects` is `None` until its schema has been loaded, and nothing is validated or encoded until then. A
-//! command that only needs destinations can therefore route events without contacting a registry. A relay loads all schemas
-//! before it builds its router.
+//! A setting's `subjects` is `None` until its schema has been loaded, and nothing is validated or
+//! encoded until then. A command that only needs destinations can therefore route events without
+//! contacting a registry. A relay loads all schemas before it builds its router.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 pub(super) struct RouteSchemas {
     /// The versions of the JSON Schema that validates the payload.
     pub(super) json: Option<Arc<Subjects>>,
-    /// The subject of the setting `schema`, which accepts every value unless an encryption rule holds it.
+    /// The subject of the setting `schema`, which accepts every value unless an encryption rule
+    /// holds it.
     pub(super) prefix: Option<Arc<Subjects>>,
     pub(super) key: Option<AvroPartEncoder>,
     pub(super) value: Option<AvroPartEncoder>,
@@ -33,10 +34,12 @@ pub(super) struct AvroPartEncoder {
     config: AvroConfig,
     /// Whether the input is JSON from a Kafka Connect converter. Otherwise it is plain text.
     is_json: bool,
-    /// Whether JSON members that are null or empty arrays may be dropped if the schema has no field for them.
+    /// Whether JSON members that are null or empty arrays may be dropped if the schema has no
+    /// field for them.
     ///
-    /// This follows the route's setting `expand_payload`, which parses a JSON payload into a structure and can remove such
-    /// members. With Avro, the removal is left to this encoder, because the schema may have fields for them.
+    /// This follows the route's setting `expand_payload`, which parses a JSON payload into a
+    /// structure and can remove such members. With Avro, the removal is left to this encoder,
+    /// because the schema may have fields for them.
     optional_members: OptionalMembers,
     /// If the framing uses headers, this is the index of the first one in the route's list of
     /// header names.
@@ -44,14 +47,16 @@ pub(super) struct AvroPartEncoder {
 }
 
 impl RouteSchemas {
-    /// Collects the schemas of `route`. If a framing uses headers, their names are appended to `header_names`.
+    /// Collects the schemas of `route`. If a framing uses headers, their names are appended to
+    /// `header_names`.
     pub(super) fn bind(route: &RouteConfig, header_names: &mut Vec<Box<str>>) -> Self {
         let [key, value] = [RecordPart::Key, RecordPart::Value].map(|part| {
             let config = route.avro(part)?.clone();
             let first_header = header_names.len().try_into().unwrap_or(u8::MAX);
             if config.framing == Framing::ApicurioHeaders {
-                // Apicurio Registry's framing has two headers: the schema ID and the encoding. Apicurio has global IDs and
-                // content IDs, and the first header is named after the `id_type` in use.
+                // Apicurio Registry's framing has two headers: the schema ID and the encoding.
+                // Apicurio has global IDs and content IDs, and the first header is
+                // named after the `id_type` in use.
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }
 
@@ -76,8 +81,8 @@ impl RouteSchemas {
 }
 
 impl AvroPartEncoder {
-    /// Replaces `bytes` with their Avro encoding. A null stays null, and needs no schema. If the framing uses headers, they are
-    /// added to `headers`, unless the caller passes `None`.
+    /// Replaces `bytes` with their Avro encoding. A null stays null, and needs no schema. If the
+    /// framing uses headers, they are added to `headers`, unless the caller passes `None`.
     pub(super) fn encode(
         &self,
         bytes: &mut Option<Bytes>,
@@ -91,8 +96,9 @@ impl AvroPartEncoder {
         let Some(bytes) = bytes.as_mut() else { return Ok(()) };
         let Some(subjects) = &self.config.subjects else { return Ok(()) };
 
-        // Try the topic's schema versions until one can encode the input. Depending on the framing, a version's ID is in its
-        // `prefix`, with which the output starts, or in its `headers`, which are the values of the framing's headers.
+        // Try the topic's schema versions until one can encode the input. Depending on the framing,
+        // a version's ID is in its `prefix`, with which the output starts, or in its
+        // `headers`, which are the values of the framing's headers.
         let selected = subjects.try_versions(topic_name(destination), |version| {
             // An error from this closure makes `try_versions` move on to the next version.
             let encoded = version.avro().map(|schema| {
@@ -121,14 +127,16 @@ impl AvroPartEncoder {
 }
 
 impl RoutedEvent {
-    /// Decodes the message's key or value from Avro into JSON, for display. `routes` are all configured routes. Returns `None`
-    /// if the event's route does not encode that part in Avro, or if the part is null or cannot be decoded.
+    /// Decodes the message's key or value from Avro into JSON, for display. `routes` are all
+    /// configured routes. Returns `None` if the event's route does not encode that part in
+    /// Avro, or if the part is null or cannot be decoded.
     pub fn avro_as_json(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
         let route_index = usize::from(self.route.0);
         let config = routes.get(route_index)?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
 
-        // The schema ID is either in this header or in a prefix of `bytes`. `split` takes it from where the framing has it.
+        // The schema ID is either in this header or in a prefix of `bytes`. `split` takes it from
+        // where the framing has it.
         let [id_header_name, _encoding_header_name] = part.header_names(config.id_type);
         let id_header = self.headers.iter().filter(|(name, _)| *name == id_header_name).last();
         let id_header_value: Option<&[u8]> = match id_header {
@@ -140,7 +148,8 @@ impl RoutedEvent {
     }
 }
 
-/// Returns the topic by which a schema is looked up. A RabbitMQ exchange has none, and gives an empty string.
+/// Returns the topic by which a schema is looked up. A RabbitMQ exchange has none, and gives an
+/// empty string.
 fn topic_name(destination: &Destination) -> &str {
     if let Destination::Topic(topic) = destination { topic } else { "" }
 }

@@ -2,7 +2,8 @@
 //! for a topic and a key, or for a RabbitMQ exchange and a routing key. An SQS queue, a NATS
 //! subject or an HTTP path also counts as a topic here.
 //!
-//! A name that depends on the row is validated and then cached, so that the events of a destination share one allocation.
+//! A name that depends on the row is validated and then cached, so that the events of a destination
+//! share one allocation.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,10 +21,12 @@ use crate::config::{
 use crate::outbox::Shape;
 use crate::schema::RecordPart;
 
-/// The name cache is cleared when it reaches this size. A route that keeps producing new names gains nothing from a cache.
+/// The name cache is cleared when it reaches this size. A route that keeps producing new names
+/// gains nothing from a cache.
 const MAX_CACHED_NAMES: usize = 4096;
 
-/// A route's target, with its columns resolved for one shape. A topic without a `key` gets messages with a null key.
+/// A route's target, with its columns resolved for one shape. A topic without a `key` gets messages
+/// with a null key.
 #[derive(Debug)]
 pub(super) enum Target {
     Topic { topic: NameTemplate, key: Option<Encoder> },
@@ -31,8 +34,9 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// Resolves the columns that `config` refers to in `shape`. Returns `None` for a route that drops its events.
-    /// `converters` are the route's Kafka Connect encodings, which here apply to the message key.
+    /// Resolves the columns that `config` refers to in `shape`. Returns `None` for a route that
+    /// drops its events. `converters` are the route's Kafka Connect encodings, which here apply
+    /// to the message key.
     pub(super) fn bind(
         config: &TargetConfig,
         converters: &ConvertersConfig,
@@ -55,7 +59,8 @@ impl Target {
         }
     }
 
-    /// Returns the destination of `row`. Fails if a name is invalid, or needs a value that is NULL or unreadable.
+    /// Returns the destination of `row`. Fails if a name is invalid, or needs a value that is NULL
+    /// or unreadable.
     pub(super) fn destination(
         &self,
         row: &Row<'_>,
@@ -70,7 +75,8 @@ impl Target {
         }
     }
 
-    /// Returns the message key of `row`, or `None` for a null key. A message for an exchange never has a key.
+    /// Returns the message key of `row`, or `None` for a null key. A message for an exchange never
+    /// has a key.
     pub(super) fn key(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         match self {
             Self::Topic { key: Some(key), .. } => key.encode(row),
@@ -82,7 +88,8 @@ impl Target {
 /// What a name is used for, which determines the rules that it must follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NameKind {
-    /// A topic, an SQS queue, a NATS subject or an HTTP path, with its sink's rules for validating and escaping such names.
+    /// A topic, an SQS queue, a NATS subject or an HTTP path, with its sink's rules for validating
+    /// and escaping such names.
     Topic(&'static NameRules),
     Exchange,
     RoutingKey,
@@ -98,8 +105,8 @@ impl NameKind {
         }
     }
 
-    /// Applies the regular expression replacement `rename` to `text`, if there is one. Returns the result if it is a valid name
-    /// of this kind.
+    /// Applies the regular expression replacement `rename` to `text`, if there is one. Returns the
+    /// result if it is a valid name of this kind.
     fn rename_and_validate(
         self,
         text: &[u8],
@@ -130,7 +137,8 @@ impl NameKind {
 pub(super) enum NameTemplate {
     /// The name has no placeholders, and was validated with the configuration.
     Fixed(Arc<str>),
-    /// The name is rendered from each row, and then optionally rewritten by the regular expression in `rename`.
+    /// The name is rendered from each row, and then optionally rewritten by the regular expression
+    /// in `rename`.
     Dynamic { kind: NameKind, template: Template, rename: Option<Arc<Rename>> },
 }
 
@@ -147,27 +155,31 @@ impl NameTemplate {
     }
 }
 
-/// Caches the valid names that were rendered so far, so that each is validated and allocated only once.
+/// Caches the valid names that were rendered so far, so that each is validated and allocated only
+/// once.
 #[derive(Debug, Default)]
 pub(super) struct NameCache {
-    /// The final names, after any regular expression replacement. A key is the rendered template, preceded by an ID of the
-    /// replacement or the validation rules that apply to it.
+    /// The final names, after any regular expression replacement. A key is the rendered template,
+    /// preceded by an ID of the replacement or the validation rules that apply to it.
     entries: foldhash::HashMap<Box<[u8]>, Arc<str>>,
     /// The reused buffer in which the key of each lookup is built.
     key_buffer: Vec<u8>,
 }
 
 impl NameCache {
-    /// Renders `name` for `row`, and returns the valid name from the cache, to which it is added if it is new.
+    /// Renders `name` for `row`, and returns the valid name from the cache, to which it is added if
+    /// it is new.
     fn resolve(&mut self, name: &NameTemplate, row: &Row<'_>) -> Result<Arc<str>, RoutingError> {
         let (kind, template, rename) = match name {
             NameTemplate::Fixed(name) => return Ok(Arc::clone(name)),
             NameTemplate::Dynamic { kind, template, rename } => (*kind, template, rename.as_ref()),
         };
 
-        // The same text can give different names under different replacements, and may be valid for only some brokers. The
-        // cache key therefore starts with an ID: the memory address of the replacement or, without one, of the sink's rules.
-        // Neither ever moves. Exchanges and routing keys have no `NameRules` and are validated alike, so they share the ID 0.
+        // The same text can give different names under different replacements, and may be valid for
+        // only some brokers. The cache key therefore starts with an ID: the memory address
+        // of the replacement or, without one, of the sink's rules. Neither ever moves.
+        // Exchanges and routing keys have no `NameRules` and are validated alike, so they share the
+        // ID 0.
         let rules = if let NameKind::Topic(rules) = kind { Some(rules) } else { None };
         let rules_id = match (rename, rules) {
             (Some(rename), _) => Arc::as_ptr(rename).addr(),

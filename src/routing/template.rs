@@ -1,5 +1,5 @@
-//! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header values. A template is a
-//! sequence of *parts*, each of which is literal text or a placeholder.
+//! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header
+//! values. A template is a sequence of *parts*, each of which is literal text or a placeholder.
 
 use bytes::Bytes;
 
@@ -13,7 +13,8 @@ use crate::outbox::Shape;
 pub(super) struct Template {
     /// Where the text of each part comes from.
     sources: Vec<ValueSource>,
-    /// For each of `sources`, whether it is the template's own text. [`Template::render_escaped`] escapes only the others.
+    /// For each of `sources`, whether it is the template's own text. [`Template::render_escaped`]
+    /// escapes only the others.
     is_literal: Vec<bool>,
 }
 
@@ -34,14 +35,16 @@ impl Template {
         }
     }
 
-    /// Returns the text for `row`. As in an SQL concatenation, the result is NULL (`None`) if any part is NULL. A template
-    /// with a single placeholder shares the row's buffer where possible.
+    /// Returns the text for `row`. As in an SQL concatenation, the result is NULL (`None`) if any
+    /// part is NULL. A template with a single placeholder shares the row's buffer where
+    /// possible.
     pub(super) fn evaluate(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         if let [source] = &*self.sources {
             return row.shared_bytes(source);
         }
         let mut text = Vec::new();
-        // The `""` is the argument `needed_by`. It only words the error for a NULL, and that error is discarded here.
+        // The `""` is the argument `needed_by`. It only words the error for a NULL, and that error
+        // is discarded here.
         match self.render(row, "", &mut text) {
             Ok(()) => Ok(Some(Bytes::from(text))),
             Err(RoutingError::NullColumn { .. }) => Ok(None),
@@ -49,8 +52,8 @@ impl Template {
         }
     }
 
-    /// Appends the text for `row`, and fails if a part is NULL. `needed_by` says in that error what the text is for, such as
-    /// `topic`.
+    /// Appends the text for `row`, and fails if a part is NULL. `needed_by` says in that error what
+    /// the text is for, such as `topic`.
     pub(super) fn render(
         &self,
         row: &Row<'_>,
@@ -68,11 +71,13 @@ impl Template {
         Ok(())
     }
 
-    /// Appends a destination name like [`Template::render`], but passes each placeholder's value through `escape`. An HTTP
-    /// path needs this, so that a `/` in a column does not start a new segment.
+    /// Appends a destination name like [`Template::render`], but passes each placeholder's value
+    /// through `escape`. An HTTP path needs this, so that a `/` in a column does not start a
+    /// new segment.
     ///
-    /// `escape` takes the text rendered so far and the value, and returns `None` if the value is not allowed at that point.
-    /// `rules` describes the sink's valid names, and is used here only to word the errors.
+    /// `escape` takes the text rendered so far and the value, and returns `None` if the value is
+    /// not allowed at that point. `rules` describes the sink's valid names, and is used here
+    /// only to word the errors.
     pub(super) fn render_escaped(
         &self,
         row: &Row<'_>,

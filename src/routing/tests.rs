@@ -1,4 +1,5 @@
-//! Tests the router as a whole: each test parses a configuration, routes rows, and checks the messages or errors.
+//! Tests the router as a whole: each test parses a configuration, routes rows, and checks the
+//! messages or errors.
 //!
 //! This file covers the defaults, conditions, templates, ordering keys, column checks and RabbitMQ
 //! destinations. It also has the helper functions that the submodules share. The sample row of
@@ -38,8 +39,8 @@ const EVENT_TYPE: usize = 3;
 const PAYLOAD: usize = 4;
 const TENANT: usize = 5;
 
-/// Parses a configuration for the default table `public.outbox`, without environment variables. The YAML `routes` starts on
-/// line 2, as the locations in error messages show.
+/// Parses a configuration for the default table `public.outbox`, without environment variables. The
+/// YAML `routes` starts on line 2, as the locations in error messages show.
 fn parse_config(routes: &str) -> Result<Config, ConfigError> {
     let text = format!("source: {{postgres: {{url: x}}}}\n{routes}");
     Config::parse(&text, Some("pgoutbox.yaml".into()), &|_variable| None)
@@ -51,14 +52,16 @@ fn router(routes: &str) -> Router {
 }
 
 /// Returns a shape of `public.outbox` with these column names and type OIDs.
-/// The roles are assigned by column name. Debezium's names `aggregatetype`, `aggregateid` and `type` are recognized too.
+/// The roles are assigned by column name. Debezium's names `aggregatetype`, `aggregateid` and
+/// `type` are recognized too.
 fn shape(columns: &[(&str, u32)]) -> Arc<Shape> {
     let columns =
         columns.iter().map(|(name, oid)| Column { name: (*name).to_owned(), type_oid: *oid });
     Arc::new(Shape::resolve(&TableConfig::default(), columns.collect()).unwrap())
 }
 
-/// Returns the shape that most tests use, which has a text column for each role, and the column `tenant`.
+/// Returns the shape that most tests use, which has a text column for each role, and the column
+/// `tenant`.
 fn standard_shape() -> Arc<Shape> {
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
     shape(&names.map(|name| (name, TEXT)))
@@ -237,12 +240,14 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
         text("order"),
         text("o-7"),
         text("x"),
-        // `Omitted` is a value that the source has discarded because the row is too large. The number is its size in bytes.
+        // `Omitted` is a value that the source has discarded because the row is too large. The
+        // number is its size in bytes.
         Value::Omitted(100_000_000),
         Value::Null,
     ];
     let mut two_omitted = values;
-    // The source may discard a small value along with the payload. The error must still name the payload.
+    // The source may discard a small value along with the payload. The error must still name the
+    // payload.
     two_omitted[EVENT_TYPE] = Value::Omitted(10_000);
     let two_omitted =
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(two_omitted) };
@@ -333,7 +338,8 @@ fn null_matches_nothing_and_empty_matches_empty() {
 
 #[test]
 fn a_route_can_use_the_table_name_in_conditions_and_templates() {
-    // The first route is for another table, so it does not matter that its column `nothing` is missing.
+    // The first route is for another table, so it does not matter that its column `nothing` is
+    // missing.
     let routes = "routes: [{match: {'@table': other.outbox, nothing: x}}, {topic: '${@table}'}]";
     let routed = expect_routed(&mut router(routes), order_event(|_| {}));
     assert_eq!(routed.destination.name(), "public.outbox");
@@ -385,7 +391,8 @@ fn a_null_makes_a_key_or_header_null_as_in_sql() {
 fn a_missing_column_is_fixable_by_adding_it() {
     let mut router = router("routes: [{topic: 'a.${region}'}]");
     let reason = expect_undeliverable(&mut router, order_event(|_| {})).reason;
-    // Unlike a poison event, this one is not at fault. `Fixable` means that an operator must correct the setup.
+    // Unlike a poison event, this one is not at fault. `Fixable` means that an operator must
+    // correct the setup.
     assert_eq!(reason.class(), FailureClass::Fixable);
     insta::assert_snapshot!(reason, @"table `public.outbox` has no column `region`");
 
@@ -400,8 +407,8 @@ fn a_table_without_an_aggregate_id_needs_an_explicit_key() {
         let names = ["id", "payload"].map(|name| (name, TEXT));
         event(&shape(&names), [Some("e1"), Some("{}")])
     };
-    // The default message key is the aggregate ID. Sending a null key in its place would silently give up the order of
-    // events, so routing fails unless the route sets a `key`.
+    // The default message key is the aggregate ID. Sending a null key in its place would silently
+    // give up the order of events, so routing fails unless the route sets a `key`.
     let with_default_key = expect_undeliverable(&mut router("routes: [{topic: a}]"), row());
     assert_eq!(
         with_default_key.reason.class(),
@@ -637,7 +644,8 @@ routes:
     }
 }
 
-/// Returns a router for one RabbitMQ sink named `tasks`, and one route with the YAML settings `route`.
+/// Returns a router for one RabbitMQ sink named `tasks`, and one route with the YAML settings
+/// `route`.
 fn rabbitmq_router(route: &str) -> Result<Router, ConfigError> {
     let text = format!(
         "source: {{postgres: {{url: x, slot: x}}}}\nsinks: {{tasks: {{rabbitmq: {{url: amqp://h}}}}}}\n\
@@ -740,7 +748,8 @@ fn destination_columns_exclude_header_columns_and_missing_columns() {
     let shape =
         shape_of_text_columns(&["id", "aggregate_type", "type", "payload", "tenant", "region"]);
     let columns = router.unwrap().destination_columns(&shape);
-    // The column `type` has the role `event_type`. `gone` does not exist, and only a header uses `tenant`.
+    // The column `type` has the role `event_type`. `gone` does not exist, and only a header uses
+    // `tenant`.
     assert_eq!(columns, ["type", "aggregate_type", "region"]);
 }
 

@@ -1,13 +1,13 @@
-//! Implements a route's `timestamp` setting, which takes a message's timestamp from the commit or from a column, or leaves
-//! it to the broker.
+//! Implements a route's `timestamp` setting, which takes a message's timestamp from the commit or
+//! from a column, or leaves it to the broker.
 
 use super::error::RoutingError;
 use super::row::{Row, ValueSource};
 use crate::config::{TimeUnit, TimestampConfig};
 use crate::outbox::{Shape, Transaction, time_micros, types};
 
-/// The earliest timestamp that is taken from a column, 1 ms after the Unix epoch. Brokers do not accept negative
-/// timestamps, and librdkafka replaces 0 ms with the current time.
+/// The earliest timestamp that is taken from a column, 1 ms after the Unix epoch. Brokers do not
+/// accept negative timestamps, and librdkafka replaces 0 ms with the current time.
 const MIN_TIMESTAMP_MICROS: i64 = 1000;
 
 /// Where the message timestamp comes from, for the rows of one shape.
@@ -27,21 +27,25 @@ impl TimestampSource {
             TimestampConfig::Commit => Self::Commit,
             TimestampConfig::Broker => Self::Broker,
             TimestampConfig::Column { column, unit } => {
-                // The setting is stored as the template `${column}`, so its first part is its only part.
+                // The setting is stored as the template `${column}`, so its first part is its only
+                // part.
                 let source =
                     column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
                 match source {
                     Some(source @ ValueSource::Column { .. }) => Self::Column(source, *unit),
-                    // The shape lacks the column, because its rows were written before the column was added.
+                    // The shape lacks the column, because its rows were written before the column
+                    // was added.
                     _ => Self::Commit,
                 }
             }
         }
     }
 
-    /// Returns the timestamp in microseconds since the Unix epoch, or `None` to leave it to the broker.
+    /// Returns the timestamp in microseconds since the Unix epoch, or `None` to leave it to the
+    /// broker.
     ///
-    /// The commit time replaces a column value that is NULL, too early, or cannot be parsed, such as `infinity`.
+    /// The commit time replaces a column value that is NULL, too early, or cannot be parsed, such
+    /// as `infinity`.
     pub(super) fn timestamp_micros(
         &self,
         row: &Row<'_>,
@@ -74,8 +78,9 @@ fn to_micros(number: i64, unit: TimeUnit) -> Option<i64> {
     }
 }
 
-/// Checks that a column of this type can provide timestamps with the configured `unit`. The error is the rest of a sentence
-/// that begins with the column's name. A user-defined type always passes, because it may be a domain over a suitable type.
+/// Checks that a column of this type can provide timestamps with the configured `unit`. The error
+/// is the rest of a sentence that begins with the column's name. A user-defined type always passes,
+/// because it may be a domain over a suitable type.
 pub(super) fn check_column_type(type_oid: u32, unit: Option<TimeUnit>) -> Result<(), &'static str> {
     const FIRST_USER_DEFINED_OID: u32 = 16_384;
     match (type_oid, unit) {

@@ -1,5 +1,6 @@
-//! Implements a route's `trace_context` setting, which copies the W3C headers `traceparent`, `tracestate` and `baggage` from
-//! a column into the message. A malformed value is omitted, and never makes the event undeliverable.
+//! Implements a route's `trace_context` setting, which copies the W3C headers `traceparent`,
+//! `tracestate` and `baggage` from a column into the message. A malformed value is omitted, and
+//! never makes the event undeliverable.
 
 use std::borrow::Cow;
 
@@ -11,7 +12,8 @@ use super::event::Headers;
 use super::row::{Row, ValueSource};
 use crate::primitives::span::TraceParent;
 
-/// Each header's name and maximum length in bytes. The limits cover what the W3C specifications require a system to propagate.
+/// Each header's name and maximum length in bytes. The limits cover what the W3C specifications
+/// require a system to propagate.
 const HEADERS: [(&str, usize); 3] =
     [("traceparent", 512), ("tracestate", MAX_TRACESTATE_BYTES), ("baggage", 8192)];
 const MAX_TRACESTATE_BYTES: usize = 512;
@@ -34,7 +36,8 @@ pub(super) struct TraceContext {
 type TraceHeaderValues<'a> = [Option<Cow<'a, str>>; 3];
 
 impl TraceContext {
-    /// Creates the setting for the column `source`, and appends the trace headers to the route's header `names`.
+    /// Creates the setting for the column `source`, and appends the trace headers to the route's
+    /// header `names`.
     pub(super) fn bind(source: ValueSource, names: &mut Vec<Box<str>>) -> Self {
         let indexes = HEADERS.map(|(name, _)| {
             let index = u8::try_from(names.len()).ok()?;
@@ -67,8 +70,8 @@ impl TraceContext {
     }
 }
 
-/// Extracts the valid header values from `text`. It can be a JSON object of headers, a `traceparent` as a JSON string, a bare
-/// `traceparent`, or the lines of a `java.util.Properties`.
+/// Extracts the valid header values from `text`. It can be a JSON object of headers, a
+/// `traceparent` as a JSON string, a bare `traceparent`, or the lines of a `java.util.Properties`.
 fn parse(text: &str) -> TraceHeaderValues<'_> {
     let text = text.trim();
     let [traceparent, tracestate, baggage] = match text.as_bytes() {
@@ -107,8 +110,8 @@ fn parse_json_object(json: &str) -> TraceHeaderValues<'_> {
     )
 }
 
-/// Selects the trace headers from `pairs` of names and values. Names are case-insensitive, but if a header occurs in several
-/// spellings, the lowercase one wins.
+/// Selects the trace headers from `pairs` of names and values. Names are case-insensitive, but if a
+/// header occurs in several spellings, the lowercase one wins.
 fn select_trace_headers<'n, 'a>(
     pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>,
 ) -> TraceHeaderValues<'a> {
@@ -126,10 +129,12 @@ fn select_trace_headers<'n, 'a>(
     selected
 }
 
-/// Validates a `tracestate`, which is a comma-separated list of `key=value`, and returns `None` if an entry is malformed.
+/// Validates a `tracestate`, which is a comma-separated list of `key=value`, and returns `None` if
+/// an entry is malformed.
 ///
-/// Tabs around the entries are removed. A list that is too long loses whole entries, as the specification requires: first
-/// those over [`LONG_ENTRY_BYTES`], and then any others, in both cases starting from the end.
+/// Tabs around the entries are removed. A list that is too long loses whole entries, as the
+/// specification requires: first those over [`LONG_ENTRY_BYTES`], and then any others, in both
+/// cases starting from the end.
 fn normalize_tracestate(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
     let is_key_byte =
         |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
@@ -160,8 +165,9 @@ fn normalize_tracestate(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
     Some(entries.join(",").into())
 }
 
-/// Removes the backslash escapes from a Java property value, so that `\=` becomes `=`. Returns `None` for an escape with a
-/// letter, such as `\n` or `\u00e9`, because that stands for a character that no trace header may contain.
+/// Removes the backslash escapes from a Java property value, so that `\=` becomes `=`. Returns
+/// `None` for an escape with a letter, such as `\n` or `\u00e9`, because that stands for a
+/// character that no trace header may contain.
 fn unescape(value: &str) -> Option<Cow<'_, str>> {
     if !value.contains('\\') {
         return Some(value.into());
@@ -188,7 +194,8 @@ mod tests {
 
     #[test]
     fn each_format_gives_its_valid_headers() {
-        // In each input, `@` stands for `PARENT`. The expected values are `traceparent`, `tracestate` and `baggage`.
+        // In each input, `@` stands for `PARENT`. The expected values are `traceparent`,
+        // `tracestate` and `baggage`.
         let all = [Some(PARENT), Some("a=1"), Some("b=2,c=3")];
         for (text, expected) in [
             ("@", [Some(PARENT), None, None]),

@@ -1,7 +1,8 @@
 //! Replaces `AvroSchema` and `JsonSchema` in a build without the feature `schemas`.
 //!
-//! Compiling a schema always fails. The types have no values, so their other methods can never be called, and exist
-//! only so that callers need no `cfg` attributes. Their signatures copy those of the real types.
+//! Compiling a schema always fails. The types have no values, so their other methods can never be
+//! called, and exist only so that callers need no `cfg` attributes. Their signatures copy those of
+//! the real types.
 
 use super::{OptionalMembers, SchemaTexts, Violation};
 

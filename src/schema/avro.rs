@@ -1,11 +1,14 @@
-//! Encodes plain JSON in Avro's binary format for routes with the setting `avro`, and decodes it for display.
+//! Encodes plain JSON in Avro's binary format for routes with the setting `avro`, and decodes it
+//! for display.
 //!
-//! The crate `apache-avro` serves only as the reference in tests. Its parser rejects schemas that registries accept,
-//! and its JSON conversion drops unknown members, takes a decimal string for raw bytes and writes maps in hash order.
+//! The crate `apache-avro` serves only as the reference in tests. Its parser rejects schemas that
+//! registries accept, and its JSON conversion drops unknown members, takes a decimal string for raw
+//! bytes and writes maps in hash order.
 //!
 //! The encoding methods take a `prefix`, the bytes that carry the schema's ID in a Kafka record.
 
-// The first four modules handle single values: integers and byte strings, decimals, dates and times, and the types that are built on them.
+// The first four modules handle single values: integers and byte strings, decimals, dates and
+// times, and the types that are built on them.
 mod binary;
 mod decimal;
 mod temporal;
@@ -36,10 +39,12 @@ pub struct AvroSchema {
     root: TypeIndex,
 }
 
-/// The properties of a type that do not affect its encoding, and that only [`AvroSchema::can_read`] needs.
+/// The properties of a type that do not affect its encoding, and that only [`AvroSchema::can_read`]
+/// needs.
 #[derive(Debug)]
 struct TypeNames {
-    /// The type's name, followed by its aliases, all without namespaces. An unnamed type has the empty name.
+    /// The type's name, followed by its aliases, all without namespaces. An unnamed type has the
+    /// empty name.
     name_and_aliases: Vec<String>,
     /// For a record, the aliases of each field, in the order of the fields.
     field_aliases: Vec<Vec<String>>,
@@ -57,7 +62,8 @@ enum AvroType {
     Array(TypeIndex),
     Map(TypeIndex),
     Record(Vec<RecordField>),
-    /// The name and type of each branch. The name selects the branch in Avro's JSON encoding, as in `{"long": 1}`.
+    /// The name and type of each branch. The name selects the branch in Avro's JSON encoding, as in
+    /// `{"long": 1}`.
     Union(Vec<(String, TypeIndex)>),
 }
 
@@ -75,13 +81,14 @@ impl AvroSchema {
         compile::compile(texts)
     }
 
-    /// Returns whether a consumer with this schema can read all data that was written with `writer`.
+    /// Returns whether a consumer with this schema can read all data that was written with
+    /// `writer`.
     pub fn can_read(&self, writer: &Self) -> bool {
         resolution::can_read(self, writer)
     }
 
-    /// Returns `prefix` followed by the Avro encoding of `json`. `optional` says whether nulls and empty arrays may be
-    /// skipped where the schema has no field for them.
+    /// Returns `prefix` followed by the Avro encoding of `json`. `optional` says whether nulls and
+    /// empty arrays may be skipped where the schema has no field for them.
     pub fn encode_json(
         &self,
         prefix: &[u8],
@@ -90,7 +97,8 @@ impl AvroSchema {
     ) -> Result<Vec<u8>, Violation> {
         let json = str::from_utf8(json).map_err(|_| Violation::not_json())?;
         let mut json = json.trim_matches([' ', '\t', '\r', '\n']);
-        // Check the syntax of anything but an object. The encoder checks an object when it parses the members.
+        // Check the syntax of anything but an object. The encoder checks an object when it parses
+        // the members.
         if !json.starts_with('{') {
             json =
                 serde_json::from_str::<&RawValue>(json).map_err(|_| Violation::not_json())?.get();
@@ -100,10 +108,12 @@ impl AvroSchema {
         Ok(out)
     }
 
-    /// Returns `prefix` followed by the Avro encoding of a column's text. If the schema is one scalar type, which may
-    /// be nullable, the text is the value itself. Otherwise it is read as JSON.
+    /// Returns `prefix` followed by the Avro encoding of a column's text. If the schema is one
+    /// scalar type, which may be nullable, the text is the value itself. Otherwise it is read
+    /// as JSON.
     pub fn encode_text(&self, prefix: &[u8], text: &[u8]) -> Result<Vec<u8>, Violation> {
-        // A nullable type is a union of `null` and one other branch. Avro writes the position of that branch before the value.
+        // A nullable type is a union of `null` and one other branch. Avro writes the position of
+        // that branch before the value.
         let branch = match &self[self.root] {
             AvroType::Union(branches) => self.sole_non_null_branch(branches),
             _ => None,
@@ -155,8 +165,8 @@ impl Index<TypeIndex> for AvroSchema {
     }
 }
 
-/// Returns an output buffer that begins with `prefix`. It has room for as many bytes as the input has, and 8 more for
-/// a length and a union's branch index.
+/// Returns an output buffer that begins with `prefix`. It has room for as many bytes as the input
+/// has, and 8 more for a length and a union's branch index.
 fn output_buffer(prefix: &[u8], input_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(prefix.len() + input_bytes + 8);
     out.extend_from_slice(prefix);

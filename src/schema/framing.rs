@@ -1,7 +1,8 @@
-//! Defines the *framing* of a Kafka record: how it carries the ID of the schema that encodes its key or value.
+//! Defines the *framing* of a Kafka record: how it carries the ID of the schema that encodes its
+//! key or value.
 //!
-//! The formats are those of Confluent's and Apicurio's schema registries. IDs are big-endian. The relay supports only
-//! 32-bit IDs, so the first four bytes of an eight-byte ID are always zero.
+//! The formats are those of Confluent's and Apicurio's schema registries. IDs are big-endian. The
+//! relay supports only 32-bit IDs, so the first four bytes of an eight-byte ID are always zero.
 
 use bytes::Bytes;
 
@@ -45,15 +46,17 @@ impl Framing {
         }
     }
 
-    /// Returns the values of the ID header and the encoding header, or `None` if this framing uses no headers.
-    /// The encoding header tells consumers that the data is in Avro's binary encoding, and not its JSON encoding.
+    /// Returns the values of the ID header and the encoding header, or `None` if this framing uses
+    /// no headers. The encoding header tells consumers that the data is in Avro's binary
+    /// encoding, and not its JSON encoding.
     pub fn header_values(self, id: u32) -> Option<[Bytes; 2]> {
         let id = Bytes::copy_from_slice(&u64::from(id).to_be_bytes());
         (self == Self::ApicurioHeaders).then_some([id, Bytes::from_static(b"BINARY")])
     }
 
-    /// Splits a key or value into its schema ID, if this framing has one, and its Avro data. `id_header` is the value
-    /// of the record's ID header. Returns `None` if the record does not have this framing.
+    /// Splits a key or value into its schema ID, if this framing has one, and its Avro data.
+    /// `id_header` is the value of the record's ID header. Returns `None` if the record does
+    /// not have this framing.
     pub fn split<'a>(
         self,
         bytes: &'a [u8],
@@ -91,12 +94,14 @@ impl RecordPart {
         }
     }
 
-    /// Returns the registry subject for this part of a topic's records: `TOPIC-key` or `TOPIC-value`.
+    /// Returns the registry subject for this part of a topic's records: `TOPIC-key` or
+    /// `TOPIC-value`.
     pub fn subject_of_topic(self, topic: &str) -> String {
         format!("{topic}-{}", self.name())
     }
 
-    /// Returns the topic that `subject` belongs to, or `None` if the subject lacks this part's suffix.
+    /// Returns the topic that `subject` belongs to, or `None` if the subject lacks this part's
+    /// suffix.
     pub fn topic_of_subject(self, subject: &str) -> Option<&str> {
         subject.strip_suffix(self.name())?.strip_suffix('-')
     }

@@ -10,8 +10,8 @@ const SCHEMA: &str = r#"{"type": "record", "name": "R", "fields": [
     {"name": "b", "type": {"type": "map", "values": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}}, "default": {}},
     {"name": "c", "type": {"type": "long", "logicalType": "timestamp-micros"}, "default": 0}]}"#;
 
-/// Uses `input` twice: as Avro data to decode, and as a JSON payload to encode in Avro. Neither may panic, and whatever is encoded
-/// must be decodable.
+/// Uses `input` twice: as Avro data to decode, and as a JSON payload to encode in Avro. Neither may
+/// panic, and whatever is encoded must be decodable.
 pub fn avro(input: &[u8]) {
     static COMPILED: LazyLock<AvroSchema> = LazyLock::new(|| {
         let mut texts = SchemaTexts::default();

@@ -1,13 +1,15 @@
 //! Validates payloads for routes with the setting `json_schema`, using the crate `jsonschema`.
 //!
-//! A first pass decides whether the payload is valid. If it is not, a second pass finds the path and rule that fail.
-//! The message is built here, because the crate's own messages would quote the payload.
+//! A first pass decides whether the payload is valid. If it is not, a second pass finds the path
+//! and rule that fail. The message is built here, because the crate's own messages would quote the
+//! payload.
 //!
 //! Each pass has a budget of *steps*, so that one payload cannot stall the relay. A step is one
 //! visit to a value, or a small amount of regex backtracking. If the first pass exceeds its budget,
 //! the result is inconclusive.
 //!
-//! `compile` builds the validator. `metered` counts its steps, and `pattern` implements the keyword `pattern` with a limit on its work.
+//! `compile` builds the validator. `metered` counts its steps, and `pattern` implements the keyword
+//! `pattern` with a limit on its work.
 
 mod metered;
 mod pattern;
@@ -33,14 +35,17 @@ struct StepLimit {
 
 /// The budget for deciding whether a payload is valid.
 const VERDICT_STEPS: StepLimit = StepLimit { base: 5_000_000, per_payload_byte: 64 };
-/// The budget for finding a violation's path. It is small because that pass keeps the errors of every branch of an `anyOf` or
-/// `oneOf` in memory, and their number can be exponential in the payload's depth.
+/// The budget for finding a violation's path. It is small because that pass keeps the errors of
+/// every branch of an `anyOf` or `oneOf` in memory, and their number can be exponential in the
+/// payload's depth.
 const PATH_STEPS: StepLimit = StepLimit { base: 20_000, per_payload_byte: 1 };
 
 pub struct JsonSchema {
-    /// `MeteredJson` is the representation of a payload that charges each visit to a value to a `StepBudget`.
+    /// `MeteredJson` is the representation of a payload that charges each visit to a value to a
+    /// `StepBudget`.
     validator: Validator<MeteredJson>,
-    /// Whether matching a member's name may backtrack, because of a pattern in `patternProperties`.
+    /// Whether matching a member's name may backtrack, because of a pattern in
+    /// `patternProperties`.
     backtracks_in_names: bool,
 }
 
@@ -59,8 +64,9 @@ impl JsonSchema {
         }
 
         let steps = |limit: StepLimit| limit.base + limit.per_payload_byte * json.len();
-        // The crate matches the names of object members against `patternProperties` internally, where the backtracking cannot be counted.
-        // So each name is charged for the worst case, in which it is scanned `MAX_BACKTRACKS_PER_NAME` times. Scanning `BYTES_PER_STEP`
+        // The crate matches the names of object members against `patternProperties` internally,
+        // where the backtracking cannot be counted. So each name is charged for the worst
+        // case, in which it is scanned `MAX_BACKTRACKS_PER_NAME` times. Scanning `BYTES_PER_STEP`
         // bytes costs one step, so the quotient is the cost of one byte of a name.
         let steps_per_name_byte = if self.backtracks_in_names {
             compile::MAX_BACKTRACKS_PER_NAME / pattern::BYTES_PER_STEP
@@ -68,7 +74,8 @@ impl JsonSchema {
             0
         };
         let budget = StepBudget::new(steps(VERDICT_STEPS), steps_per_name_byte);
-        // If a name reaches that backtrack limit, the crate accepts the payload only if it is valid both with and without a match.
+        // If a name reaches that backtrack limit, the crate accepts the payload only if it is valid
+        // both with and without a match.
         let is_valid = self.validator.is_valid(budget.meter(&value));
         if budget.is_exceeded() {
             return Err(Violation::inconclusive(steps(VERDICT_STEPS)));
@@ -76,14 +83,16 @@ impl JsonSchema {
             return Ok(());
         }
 
-        // The second pass charges at most one step per byte of a name, or names alone would use up its smaller budget.
+        // The second pass charges at most one step per byte of a name, or names alone would use up
+        // its smaller budget.
         let budget = StepBudget::new(steps(PATH_STEPS), steps_per_name_byte.min(1));
         Err(match self.validator.validate(budget.meter(&value)) {
             Err(error) if !budget.is_exceeded() && !pattern::is_backtrack_limit(&error) => {
                 to_violation(&error)
             }
-            // The second pass ran into a limit before it found a real mismatch. If names can backtrack, the first pass may have
-            // failed only because a name reached the backtrack limit, so the payload may be valid after all.
+            // The second pass ran into a limit before it found a real mismatch. If names can
+            // backtrack, the first pass may have failed only because a name reached the
+            // backtrack limit, so the payload may be valid after all.
             _ if self.backtracks_in_names => Violation::inconclusive(steps(PATH_STEPS)),
             _ => Violation::new("is invalid, in a place that takes too many steps to find"),
         })
@@ -96,7 +105,8 @@ impl fmt::Debug for JsonSchema {
     }
 }
 
-/// Explains why `text` could not be parsed into a [`Value`]. If its syntax is valid, it has exceeded a parser limit.
+/// Explains why `text` could not be parsed into a [`Value`]. If its syntax is valid, it has
+/// exceeded a parser limit.
 fn parse_violation(text: &str) -> Violation {
     match serde_json::from_str::<serde::de::IgnoredAny>(text) {
         Ok(_) => Violation::new(format!(
@@ -114,7 +124,8 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Converts the validator's error to a violation, which names the failed rule and the path, but no value.
+/// Converts the validator's error to a violation, which names the failed rule and the path, but no
+/// value.
 fn to_violation(error: &ValidationError<'_>) -> Violation {
     let found = match error.kind() {
         Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
@@ -130,15 +141,17 @@ fn to_violation(error: &ValidationError<'_>) -> Violation {
             .in_member(unexpected.first().map_or("", |it| it)),
         _ => failed_rule(error),
     };
-    // `in_member` and `in_item` prepend a segment to the violation's path, so the segments are added from the innermost outwards.
+    // `in_member` and `in_item` prepend a segment to the violation's path, so the segments are
+    // added from the innermost outwards.
     error.instance_path().iter().rev().fold(found, |found, segment| match segment {
         LocationSegment::Property(name) => found.in_member(&name),
         LocationSegment::Index(index) => found.in_item(index),
     })
 }
 
-/// If exactly one branch of a failed `anyOf` or `oneOf` accepts the value's JSON type, returns that branch's first
-/// error, which is more precise than the error of the whole `union`. `branches` holds the errors of each branch.
+/// If exactly one branch of a failed `anyOf` or `oneOf` accepts the value's JSON type, returns that
+/// branch's first error, which is more precise than the error of the whole `union`. `branches`
+/// holds the errors of each branch.
 fn error_of_sole_matching_branch<'e>(
     union: &ValidationError<'_>,
     branches: &'e [Vec<ValidationError<'static>>],
@@ -155,12 +168,14 @@ fn error_of_sole_matching_branch<'e>(
     errors.first()
 }
 
-/// Returns a violation, still without a path, that names the failed keyword and the subschema that contains it.
+/// Returns a violation, still without a path, that names the failed keyword and the subschema that
+/// contains it.
 fn failed_rule(error: &ValidationError<'_>) -> Violation {
     let location = error.absolute_keyword_location().map(|it| it.as_str().to_owned());
     let location = location.unwrap_or_else(|| format!("#{}", error.schema_path()));
-    // The location is the subschema's URL followed by `/keyword`. The exception is the schema `false`, which rejects every value
-    // without any keyword, and which the crate reports as `falseSchema`.
+    // The location is the subschema's URL followed by `/keyword`. The exception is the schema
+    // `false`, which rejects every value without any keyword, and which the crate reports as
+    // `falseSchema`.
     let (rule, subschema) = match error.kind().keyword() {
         "falseSchema" => ("false", &*location),
         rule => (rule, location.strip_suffix(&format!("/{rule}")).unwrap_or(&location)),

@@ -33,15 +33,18 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const URGENT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A refresh that has had no response for this long may hang, so another one starts beside it.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
-/// After this long without a response, events stop waiting, and their rejection by the loaded versions stands.
+/// After this long without a response, events stop waiting, and their rejection by the loaded
+/// versions stands.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Subject {
     pub name: String,
-    /// Whether newly registered versions are loaded. If not, a subject that has a version is refreshed only to enforce rules.
+    /// Whether newly registered versions are loaded. If not, a subject that has a version is
+    /// refreshed only to enforce rules.
     follows_new_versions: bool,
-    /// The sequence number of the subject's last use, for least-recently-used eviction. It is 0 until the first use.
+    /// The sequence number of the subject's last use, for least-recently-used eviction. It is 0
+    /// until the first use.
     pub(super) last_use: AtomicU64,
     state: Mutex<SubjectState>,
 }
@@ -57,10 +60,11 @@ struct SubjectState {
     checked_at: Option<Instant>,
     /// Whether the latest refresh is still running.
     is_refreshing: bool,
-    /// When the registry last responded to one of the requests of a running refresh. While the refresh waits for a rate limit, this is
-    /// the end of that wait.
+    /// When the registry last responded to one of the requests of a running refresh. While the
+    /// refresh waits for a rate limit, this is the end of that wait.
     progress_at: Option<Instant>,
-    /// When the first refresh since the last answer started. It is `None` if none has started since.
+    /// When the first refresh since the last answer started. It is `None` if none has started
+    /// since.
     unanswered_since: Option<Instant>,
     /// Whether the registry has been silent for [`REGISTRY_TIMEOUT`].
     has_timed_out: bool,
@@ -76,13 +80,14 @@ struct SubjectState {
 /// How encryption rules affect a subject's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RuleEnforcement {
-    /// The rules hold nothing, because the route ignores them, or because a command only inspects events.
+    /// The rules hold nothing, because the route ignores them, or because a command only inspects
+    /// events.
     #[default]
     Off,
     /// Events are held according to the rules that were last loaded.
     On,
-    /// The subject was first used long after it was loaded, so its rules may be outdated. Events wait until the first refresh is
-    /// answered or times out.
+    /// The subject was first used long after it was loaded, so its rules may be outdated. Events
+    /// wait until the first refresh is answered or times out.
     AfterRefresh,
 }
 
@@ -110,8 +115,8 @@ impl SubjectState {
         self.rule_enforcement == RuleEnforcement::AfterRefresh && self.checked_at.is_none()
     }
 
-    /// Returns whether an event needs a refresh that has not been answered yet. A subject without versions counts as requested
-    /// until its first answer, because no event can use it.
+    /// Returns whether an event needs a refresh that has not been answered yet. A subject without
+    /// versions counts as requested until its first answer, because no event can use it.
     fn is_refresh_requested(&self) -> bool {
         match self.checked_at {
             Some(checked_at) => {
@@ -128,7 +133,8 @@ impl SubjectState {
 #[derive(Debug)]
 pub struct Rejection {
     pub cause: RejectionCause,
-    /// This is set if a refresh could load a version that accepts the event, and `None` if the rejection is final.
+    /// This is set if a refresh could load a version that accepts the event, and `None` if the
+    /// rejection is final.
     pub provisional: Option<ProvisionalVerdict>,
 }
 
@@ -145,9 +151,10 @@ pub enum RejectionCause {
 
 /// Lets a rejected event request a refresh, and tells whether the event must wait for it.
 ///
-/// `checked_at` and `has_timed_out` are copied from [`SubjectState`] at the moment when the versions were tried, because a
-/// refresh may end just afterwards. Judged by the newer state, the rejection would look final, although the versions that this
-/// refresh has loaded were never tried on the event.
+/// `checked_at` and `has_timed_out` are copied from [`SubjectState`] at the moment when the
+/// versions were tried, because a refresh may end just afterwards. Judged by the newer state, the
+/// rejection would look final, although the versions that this refresh has loaded were never tried
+/// on the event.
 #[derive(Clone, Debug)]
 pub struct ProvisionalVerdict {
     subject: Arc<Subject>,
@@ -156,10 +163,11 @@ pub struct ProvisionalVerdict {
 }
 
 impl ProvisionalVerdict {
-    /// Requests a refresh for the event, which was read at `read_at`, and returns whether the event must wait for it.
+    /// Requests a refresh for the event, which was read at `read_at`, and returns whether the event
+    /// must wait for it.
     ///
-    /// If the last answered refresh started after `read_at`, the tried versions were already up to date for this event. Nothing
-    /// is requested then, and the rejection is final.
+    /// If the last answered refresh started after `read_at`, the tried versions were already up to
+    /// date for this event. Nothing is requested then, and the rejection is final.
     pub fn request_refresh(&self, read_at: Instant) -> bool {
         if self.checked_at.is_some_and(|checked_at| checked_at > read_at) {
             return false;
@@ -193,7 +201,8 @@ impl Subject {
         self.state.lock().hold.is_some()
     }
 
-    /// Changes [`RuleEnforcement::AfterRefresh`] to `On`, so that events no longer wait for the first refresh. Returns whether it did.
+    /// Changes [`RuleEnforcement::AfterRefresh`] to `On`, so that events no longer wait for the
+    /// first refresh. Returns whether it did.
     pub(super) fn end_rule_wait(&self) -> bool {
         let mut state = self.state.lock();
         let was_waiting = state.rule_enforcement == RuleEnforcement::AfterRefresh;
@@ -225,7 +234,8 @@ impl Subject {
         is_released
     }
 
-    /// Calls `apply`, which encodes or validates an event, with each version in order, and returns its first success.
+    /// Calls `apply`, which encodes or validates an event, with each version in order, and returns
+    /// its first success.
     pub(super) fn try_versions<T>(
         self: &Arc<Self>,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
@@ -245,7 +255,8 @@ impl Subject {
         let mut reported: Option<Violation> = None;
         for (index, version) in versions.iter().enumerate() {
             match apply(version) {
-                // The latest version has no encryption rule, but consumers would still apply this version's.
+                // The latest version has no encryption rule, but consumers would still apply this
+                // version's.
                 Ok(_) if enforces_rules && version.encryption_failure.is_some() => {
                     encryption_failure = version.encryption_failure.as_ref();
                 }
@@ -270,7 +281,8 @@ impl Subject {
                 let is_provisional = self.follows_new_versions && !violation.is_inconclusive;
                 (RejectionCause::Violation(violation), is_provisional)
             }
-            // The subject has no version at all. That is always provisional, because a refresh may load the first one.
+            // The subject has no version at all. That is always provisional, because a refresh may
+            // load the first one.
             None => (RejectionCause::NoVersion(self.no_version_failure()), true),
         };
         Err(Rejection { cause, provisional: is_provisional.then(verdict) })
@@ -284,10 +296,12 @@ impl Subject {
         })
     }
 
-    /// Returns a sort key if a refresh is due, and otherwise `None`. `loaded_at` is when the relay started.
+    /// Returns a sort key if a refresh is due, and otherwise `None`. `loaded_at` is when the relay
+    /// started.
     ///
-    /// The key is whether the refresh is only routine, and when the previous one started, if any. In ascending order,
-    /// subjects with waiting events thus come first, and then those that have gone longest without a refresh.
+    /// The key is whether the refresh is only routine, and when the previous one started, if any.
+    /// In ascending order, subjects with waiting events thus come first, and then those that
+    /// have gone longest without a refresh.
     pub fn refresh_rank_if_due(
         &self,
         loaded_at: Instant,
@@ -309,7 +323,8 @@ impl Subject {
         let may_change = self.follows_new_versions
             || state.versions.is_empty()
             || state.rule_enforcement != RuleEnforcement::Off;
-        // A running refresh prevents another only while it shows signs of life: it has just started, or just had a response.
+        // A running refresh prevents another only while it shows signs of life: it has just
+        // started, or just had a response.
         let is_recent = |time: Instant| now < time + HEDGE_DELAY;
         let has_live_refresh = state.is_refreshing
             && (state.started_at.is_some_and(is_recent)
@@ -328,15 +343,17 @@ impl Subject {
         state.unanswered_since.get_or_insert(now);
     }
 
-    /// Records that the registry has responded to one request of a refresh, which restarts the timeout.
+    /// Records that the registry has responded to one request of a refresh, which restarts the
+    /// timeout.
     pub fn on_progress(&self, now: Instant) {
         self.state.lock().progress_at = Some(now);
     }
 
-    /// Records the result of the refresh that began at `started_at`. `added` holds the new versions, newest first.
+    /// Records the result of the refresh that began at `started_at`. `added` holds the new
+    /// versions, newest first.
     ///
-    /// Returns whether the result counts as an answer. If a later refresh has already been answered, the result is ignored, and
-    /// this returns false.
+    /// Returns whether the result counts as an answer. If a later refresh has already been
+    /// answered, the result is ignored, and this returns false.
     pub(super) fn end_refresh(
         &self,
         started_at: Instant,
@@ -369,7 +386,8 @@ impl Subject {
         is_answer
     }
 
-    /// Updates whether the registry has timed out. Returns `true` only if it has newly timed out with this call.
+    /// Updates whether the registry has timed out. Returns `true` only if it has newly timed out
+    /// with this call.
     pub(super) fn update_timeout(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let had_timed_out = state.has_timed_out;
@@ -379,7 +397,8 @@ impl Subject {
         state.has_timed_out && !had_timed_out
     }
 
-    /// Returns why the loaded versions may be outdated: the registry has timed out, or a refresh failed permanently.
+    /// Returns why the loaded versions may be outdated: the registry has timed out, or a refresh
+    /// failed permanently.
     pub fn refresh_failure(&self) -> Option<Failure> {
         let state = self.state.lock();
         let failure = state.failure.clone();
@@ -387,7 +406,8 @@ impl Subject {
             let no_answer = || Failure::transient("the schema registry does not answer");
             return Some(failure.unwrap_or_else(no_answer));
         }
-        // Without any version, the subject's events are parked, and already show the failure as their reason.
+        // Without any version, the subject's events are parked, and already show the failure as
+        // their reason.
         if state.versions.is_empty() {
             return None;
         }

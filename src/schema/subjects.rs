@@ -19,20 +19,23 @@ use super::version::{SchemaVersion, SchemaVersions};
 use super::{RecordPart, Violation};
 use crate::primitives::failure::Failure;
 
-/// How many subjects are kept besides the *preloaded* ones, which were fetched when the relay started.
+/// How many subjects are kept besides the *preloaded* ones, which were fetched when the relay
+/// started.
 const MAX_ON_DEMAND_SUBJECTS: usize = 4000;
 
 #[derive(Debug)]
 pub struct Subjects {
     kind: SubjectsKind,
-    /// The number of lookups so far. Each subject stores the number of its last one, for least-recently-used eviction.
+    /// The number of lookups so far. Each subject stores the number of its last one, for
+    /// least-recently-used eviction.
     lookup_count: AtomicU64,
     changes: Mutex<SchemaChanges>,
     /// How often a fallback version has accepted an event.
     fallback_count: AtomicU64,
     /// When the subjects' encryption rules were preloaded, or `None` if they are not enforced.
     rules_loaded_at: Option<Instant>,
-    /// Whether the preloaded rules are too old to rely on. Unused subjects are not refreshed, so their first events then wait for a refresh.
+    /// Whether the preloaded rules are too old to rely on. Unused subjects are not refreshed, so
+    /// their first events then wait for a refresh.
     have_rules_expired: AtomicBool,
 }
 
@@ -49,8 +52,8 @@ struct TopicSubjects {
     part: RecordPart,
     /// Whether a subject that has a version also loads those that are registered later.
     follows_new_versions: bool,
-    /// The initial versions for a topic that was not preloaded. With the setting `shared`, they are the versions that
-    /// the other topics have in common. Otherwise the list is empty.
+    /// The initial versions for a topic that was not preloaded. With the setting `shared`, they
+    /// are the versions that the other topics have in common. Otherwise the list is empty.
     shared: SchemaVersions,
     /// The number of subjects at which some are evicted.
     max_subjects: usize,
@@ -59,9 +62,11 @@ struct TopicSubjects {
 /// What has changed since the last call of [`Subjects::take_changes`].
 #[derive(Debug, Default)]
 pub struct SchemaChanges {
-    /// Whether the waiting events should be routed again, because a refresh has succeeded, failed permanently or timed out.
+    /// Whether the waiting events should be routed again, because a refresh has succeeded, failed
+    /// permanently or timed out.
     pub should_retry_waiting: bool,
-    /// The topics that have gained a version, or that an encryption rule no longer holds. `None` stands for all topics of the route.
+    /// The topics that have gained a version, or that an encryption rule no longer holds. `None`
+    /// stands for all topics of the route.
     pub topics_with_new_versions: Vec<Option<String>>,
 }
 
@@ -75,8 +80,9 @@ impl Subjects {
         )))
     }
 
-    /// Creates a collection with one subject per topic. `preloaded` pairs topics with the result of loading their
-    /// subjects. Any other topic's subject is added at its first use, with the versions in `shared`.
+    /// Creates a collection with one subject per topic. `preloaded` pairs topics with the result of
+    /// loading their subjects. Any other topic's subject is added at its first use, with the
+    /// versions in `shared`.
     pub fn by_topic(
         part: RecordPart,
         preloaded: Vec<(String, Result<SchemaVersions, Failure>)>,
@@ -154,8 +160,8 @@ impl Subjects {
         subject.last_use.store(lookup_number, Ordering::Release);
     }
 
-    /// Calls `apply`, which encodes or validates an event, with each version of the topic's subject in order, and
-    /// returns its first success.
+    /// Calls `apply`, which encodes or validates an event, with each version of the topic's subject
+    /// in order, and returns its first success.
     pub fn try_versions<T>(
         &self,
         topic: &str,
@@ -182,8 +188,8 @@ impl Subjects {
         }
     }
 
-    /// Records the result of the refresh of `subject` that began at `started_at`. `added` holds the new versions,
-    /// newest first.
+    /// Records the result of the refresh of `subject` that began at `started_at`. `added` holds the
+    /// new versions, newest first.
     pub fn end_refresh(
         &self,
         subject: &Subject,
@@ -191,7 +197,8 @@ impl Subjects {
         added: Result<Vec<SchemaVersion>, Failure>,
     ) {
         let has_new_versions = added.as_ref().is_ok_and(|it| !it.is_empty());
-        // This is false after a transient failure, and if a later refresh has already superseded this result.
+        // This is false after a transient failure, and if a later refresh has already superseded
+        // this result.
         let registry_has_answered = subject.end_refresh(started_at, added);
         if has_new_versions {
             self.retry_rejected_events(subject);
@@ -201,7 +208,8 @@ impl Subjects {
         }
     }
 
-    /// Records whether the refresh that began at `started_at` has found an encryption rule that holds the events of `subject`.
+    /// Records whether the refresh that began at `started_at` has found an encryption rule that
+    /// holds the events of `subject`.
     pub fn update_hold(&self, subject: &Subject, started_at: Instant, hold: Option<Failure>) {
         let is_released = subject.update_hold(started_at, hold);
         if is_released {
@@ -210,7 +218,8 @@ impl Subjects {
     }
 
     fn retry_waiting_events(&self, subject: &Subject) {
-        // An event that was already parked does not wait for the rule check, but is rejected again, with the longest backoff.
+        // An event that was already parked does not wait for the rule check, but is rejected again,
+        // with the longest backoff.
         if subject.end_rule_wait() {
             self.retry_rejected_events(subject);
         }
@@ -230,7 +239,8 @@ impl Subjects {
         }
     }
 
-    /// Makes the router retry the events that wait for a refresh of `subject`, if the registry has not answered in time.
+    /// Makes the router retry the events that wait for a refresh of `subject`, if the registry has
+    /// not answered in time.
     pub fn check_timeout(&self, subject: &Subject, now: Instant) {
         let has_just_timed_out = subject.update_timeout(now);
         if has_just_timed_out {

@@ -1,7 +1,8 @@
 //! Defines the error for a payload that does not match its Avro or JSON schema.
 //!
-//! A violation names the rule and the path at which it fails, but never a value, so it is safe to log. It is created
-//! for the offending value, and each enclosing object or array then prepends its segment to the path.
+//! A violation names the rule and the path at which it fails, but never a value, so it is safe to
+//! log. It is created for the offending value, and each enclosing object or array then prepends its
+//! segment to the path.
 
 #[derive(Debug, thiserror::Error)]
 #[error("`${path}` {rule}")]
@@ -19,7 +20,8 @@ impl Violation {
     /// Member names come from the payload, so they are truncated to this length in a path.
     const MAX_NAME_CHARS: usize = 64;
 
-    /// Creates a violation with an empty path. `rule` is the rest of the message, such as "must be a string".
+    /// Creates a violation with an empty path. `rule` is the rest of the message, such as "must be
+    /// a string".
     pub(super) fn new(rule: impl Into<String>) -> Self {
         Self { path: String::new(), rule: rule.into(), is_inconclusive: false }
     }

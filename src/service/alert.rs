@@ -1,12 +1,14 @@
-//! Evaluates the relay's built-in alerting rules, and sends their alerts to the configured receivers.
+//! Evaluates the relay's built-in alerting rules, and sends their alerts to the configured
+//! receivers.
 //!
 //! ```text
 //!  status, slot report, metrics ─▶ readings ─▶ rules ─▶ latest alerts ─▶ one task per receiver
 //! ```
 //!
 //! One task periodically takes the [`Readings`]. It
-//! evaluates the rules, which use no clock or I/O, and publishes the latest state of each alert on a watch channel.
-//! Each *receiver*, an Alertmanager or a webhook, has its own task, so an unavailable receiver delays nothing else.
+//! evaluates the rules, which use no clock or I/O, and publishes the latest state of each alert on
+//! a watch channel. Each *receiver*, an Alertmanager or a webhook, has its own task, so an
+//! unavailable receiver delays nothing else.
 //!
 //! An alert is firing until it has an `ends_at`, and resolved from then on.
 
@@ -41,11 +43,11 @@ pub struct Alerts {
 }
 
 impl Alerts {
-    /// Spawns the tasks for the rules and receivers of `config` on the current runtime. `status` gives access to the relay's
-    /// current status and its metrics.
+    /// Spawns the tasks for the rules and receivers of `config` on the current runtime. `status`
+    /// gives access to the relay's current status and its metrics.
     ///
-    /// After a reload, `previous` holds the alerts of the previous configuration. Those that are firing continue, or
-    /// are resolved if their rule was removed.
+    /// After a reload, `previous` holds the alerts of the previous configuration. Those that are
+    /// firing continue, or are resolved if their rule was removed.
     pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
         let metrics = Arc::clone(&status.metrics);
         let mut rules = RuleState::all(config);
@@ -70,13 +72,15 @@ impl Alerts {
     }
 }
 
-/// Lists every rule of `config` with the state `unknown`, for when no running relay can report the real states.
+/// Lists every rule of `config` with the state `unknown`, for when no running relay can report the
+/// real states.
 pub fn configured_rules(config: &Config) -> Vec<AlertStatus> {
     let statuses = RuleState::all(config).into_iter().map(|rule| rule.status());
     statuses.map(|status| AlertStatus { state: "unknown".into(), ..status }).collect()
 }
 
-/// Evaluates the rules at every interval, and reports the results to the log, the status, the metrics and `latest`.
+/// Evaluates the rules at every interval, and reports the results to the log, the status, the
+/// metrics and `latest`.
 async fn run_evaluation_loop(
     mut rules: Vec<RuleState>,
     status: Status,
@@ -93,7 +97,8 @@ async fn run_evaluation_loop(
         // The gauge is 1 while this instance holds the slot.
         let is_active = metrics.active.get() == 1;
         let readings = Readings {
-            // Retention counts the outbox tables that lack tomorrow's partition, and publishes that only as a metric.
+            // Retention counts the outbox tables that lack tomorrow's partition, and publishes that
+            // only as a metric.
             missing_partitions: metrics.cleaning.missing_partitions.get(),
             reload: status.reloads.status(),
             ..history.take_readings(
@@ -119,8 +124,9 @@ async fn run_evaluation_loop(
         status.set_alerts(rules.iter().map(RuleState::status).collect());
 
         latest.send_if_modified(|latest| {
-            // The values of firing alerts change every second, and are stored without waking the receivers' tasks.
-            // Those wake only if an alert has fired, was resolved or has a new fix.
+            // The values of firing alerts change every second, and are stored without waking the
+            // receivers' tasks. Those wake only if an alert has fired, was resolved or
+            // has a new fix.
             let firing: Vec<Alert> = rules.iter().filter_map(|rule| rule.alert.clone()).collect();
             let should_wake_receivers =
                 !changed.is_empty() || firing.iter().any(|alert| has_new_fix(alert, latest));
@@ -160,7 +166,8 @@ fn log_transition(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
     }
 }
 
-/// Adds the alert's firing or resolution to the journal, the relay's list of recent activity for operators.
+/// Adds the alert's firing or resolution to the journal, the relay's list of recent activity for
+/// operators.
 fn record_in_journal(
     Alert { name, severity, annotations, ends_at, .. }: &Alert,
     journal: &Journal,

@@ -1,7 +1,9 @@
-//! Selects the database backend that a configuration names, so that the service runs one type of relay for all of them.
+//! Selects the database backend that a configuration names, so that the service runs one type of
+//! relay for all of them.
 //!
-//! [`AnyBackend`] and [`AnySource`] forward each call of the relay to the PostgreSQL or the Cassandra implementation.
-//! Only control calls pass through them, because events travel on channels.
+//! [`AnyBackend`] and [`AnySource`] forward each call of the relay to the PostgreSQL or the
+//! Cassandra implementation. Only control calls pass through them, because events travel on
+//! channels.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -75,15 +77,17 @@ impl AnyBackend {
         }
     }
 
-    /// Starts the background jobs: retention and, for PostgreSQL, the audit and the task that moves due rows from the
-    /// schedule tables to their outbox. They run until the returned guard is dropped.
+    /// Starts the background jobs: retention and, for PostgreSQL, the audit and the task that moves
+    /// due rows from the schedule tables to their outbox. They run until the returned guard is
+    /// dropped.
     pub fn start_background_jobs(
         &self,
         config: &Config,
         metrics: Arc<Metrics>,
         status: Receiver<RelayStatus>,
     ) -> Box<dyn Any> {
-        // The jobs follow the relay's status, so that a standby instance leaves their work to the active one.
+        // The jobs follow the relay's status, so that a standby instance leaves their work to the
+        // active one.
         let relay_status = status.clone();
         let is_standby = move || matches!(relay_status.borrow().state, State::Standby { .. });
         match self {
@@ -122,7 +126,8 @@ impl Backend for AnyBackend {
         either!(self, backend => Box::pin(backend.check_reload(config)).await)
     }
 
-    /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
+    /// Returns whether no process is reading the stream, and the server retains more WAL for it
+    /// than `wal_budget` allows.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         either!(self, backend => Box::pin(backend.is_over_budget(config)).await)
     }
@@ -142,7 +147,8 @@ impl Backend for AnyBackend {
 
     /// Closes a source that has ended with `failure`. `settled` says how far the session had come.
     ///
-    /// Returns the failure to report. The second value is set if the next session is likely to fail at the same position.
+    /// Returns the failure to report. The second value is set if the next session is likely to fail
+    /// at the same position.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -174,7 +180,8 @@ impl Source for AnySource {
         either!(self, source => source.health())
     }
 
-    /// Returns the deadline after which another process may own the stream, if there is one. A [`Now`] can hold any point in time.
+    /// Returns the deadline after which another process may own the stream, if there is one. A
+    /// [`Now`] can hold any point in time.
     fn owned_until(&self) -> Option<Now> {
         either!(self, source => source.owned_until())
     }
@@ -188,7 +195,8 @@ impl Source for AnySource {
         either!(self, source => source.ended().await)
     }
 
-    /// Prepares a clean stop, without disconnecting. Returns the last position that the source will still send, if there is one.
+    /// Prepares a clean stop, without disconnecting. Returns the last position that the source will
+    /// still send, if there is one.
     async fn close(&mut self) -> Option<Position> {
         either!(self, source => source.close().await)
     }

@@ -1,5 +1,6 @@
-//! Serves the relay's HTTP endpoint: metrics, health probes, status, operator requests and the web UI. The service starts
-//! one [`HttpServer`], and keeps it across reloads unless its address changes.
+//! Serves the relay's HTTP endpoint: metrics, health probes, status, operator requests and the web
+//! UI. The service starts one [`HttpServer`], and keeps it across reloads unless its address
+//! changes.
 //!
 //! | Path | Response |
 //! |---|---|
@@ -19,7 +20,8 @@
 //! | `/` | The web UI, which polls `/page.json` for its data: see [`page`] |
 //! | `/check` | A POST starts the checks of `pgoutbox check` for the web UI |
 //!
-//! Every connection carries one request and ends within [`CONNECTION_TIMEOUT`], so no client can occupy one for long.
+//! Every connection carries one request and ends within [`CONNECTION_TIMEOUT`], so no client can
+//! occupy one for long.
 
 mod forward;
 mod operator;
@@ -75,7 +77,8 @@ const MAX_CONNECTIONS: usize = 64;
 /// The size limit of the request line and the headers together.
 const MAX_HEADER_BYTES: usize = 16 * 1024;
 
-/// How long to wait after `accept` has failed, which usually means that the process has no file descriptor left.
+/// How long to wait after `accept` has failed, which usually means that the process has no file
+/// descriptor left.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How many consecutive ports [`bind_free_port`] tries.
@@ -84,8 +87,8 @@ const MAX_PORTS_TO_TRY: usize = 10;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Every response has these headers. They forbid a browser to load resources from other origins, to embed a response
-/// in another site, and to cache it.
+/// Every response has these headers. They forbid a browser to load resources from other origins, to
+/// embed a response in another site, and to cache it.
 const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (
         CONTENT_SECURITY_POLICY,
@@ -101,20 +104,23 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 /// The state that all request handlers share.
 #[derive(Debug)]
 struct EndpointState {
-    /// The handle through which the current relay's state, metrics and configuration are read. A reload replaces it.
+    /// The handle through which the current relay's state, metrics and configuration are read. A
+    /// reload replaces it.
     status: watch::Receiver<Status>,
     /// Earlier statuses, from which the web UI's rates are computed.
     samples: Mutex<StatusSamples>,
     /// Runs `pgoutbox check` for the web UI, and keeps its findings.
     checks: CheckRunner,
-    /// Makes lookups such as `/trace` run one at a time, because each request opens a database connection.
+    /// Makes lookups such as `/trace` run one at a time, because each request opens a database
+    /// connection.
     lookup_lock: tokio::sync::Mutex<()>,
     /// When a listing last asked the relay to store its halted events, if one has.
     parked_refreshed_at: Mutex<Option<tokio::time::Instant>>,
     resend_request: resend::LatestResendRequest,
 }
 
-/// The last two statuses that [`sampler`] has recorded, once a second. Each is `None` until it has been recorded.
+/// The last two statuses that [`sampler`] has recorded, once a second. Each is `None` until it has
+/// been recorded.
 #[derive(Debug, Default)]
 struct StatusSamples {
     /// This sample is one to two seconds old.
@@ -142,7 +148,8 @@ pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
-/// Binds `first` or the next free port, since other relays may run on this host. Returns `None` if every attempt fails.
+/// Binds `first` or the next free port, since other relays may run on this host. Returns `None` if
+/// every attempt fails.
 pub async fn bind_free_port(first: SocketAddr) -> Option<TcpListener> {
     let ports = (first.port()..=u16::MAX).take(MAX_PORTS_TO_TRY);
     let addresses: Vec<_> = ports.map(|port| SocketAddr::new(first.ip(), port)).collect();
@@ -309,9 +316,9 @@ fn ok_or_internal_error(
     }
 }
 
-/// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
-/// The current problems follow. A ready relay lists them only if `query` has `verbose`, because a
-/// health probe may expect the body to be exactly `streaming`.
+/// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a
+/// line of its own. The current problems follow. A ready relay lists them only if `query` has
+/// `verbose`, because a health probe may expect the body to be exactly `streaming`.
 fn readiness(status: &StatusSnapshot, query: &str) -> Response<Full<Bytes>> {
     let has_flag = |name: &str| query.split('&').any(|flag| flag == name);
     let relay = &status.relay;

@@ -1,5 +1,6 @@
 //! Starts the backend's [monitor](super), which reports to the status and the alerts.
-//! The service runs it beside the relay, so that it also reports while the relay is a standby or is halted.
+//! The service runs it beside the relay, so that it also reports while the relay is a standby or is
+//! halted.
 
 use tokio::sync::watch;
 
@@ -41,7 +42,8 @@ impl Monitor {
         }
     }
 
-    /// Switches to the relay of a reloaded configuration. A PostgreSQL monitor keeps running, and any other is replaced.
+    /// Switches to the relay of a reloaded configuration. A PostgreSQL monitor keeps running, and
+    /// any other is replaced.
     pub fn switch_to(&mut self, relay: &Relay<AnyBackend>) {
         match (&self, &relay.backend) {
             (Self::Postgres(monitor), AnyBackend::Postgres(postgres)) => {

@@ -1,8 +1,10 @@
-//! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is reloaded.
+//! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is
+//! reloaded.
 //!
-//! A reload is triggered by SIGHUP, by `POST /reload`, by a change of a file that the configuration references, or, on a standby
-//! instance, by a new version in a schema registry. It is prepared on another thread while the current relay runs: the
-//! configuration is read, and the startup checks are run. Only then is the current relay drained and the next one started, so an
+//! A reload is triggered by SIGHUP, by `POST /reload`, by a change of a file that the configuration
+//! references, or, on a standby instance, by a new version in a schema registry. It is prepared on
+//! another thread while the current relay runs: the configuration is read, and the startup checks
+//! are run. Only then is the current relay drained and the next one started, so an
 //! invalid configuration changes nothing. [`Reloads`] records the outcome.
 
 use std::convert::Infallible;
@@ -34,8 +36,9 @@ use crate::relay::{Options, Relay, StopRequest, StopSignal};
 /// How often to check the files that the configuration references, such as secrets, for changes.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long to wait before the next check if a changed file has led to a failed reload. The new content may work later,
-/// as with a password that is rotated in the file before it is in the database.
+/// How long to wait before the next check if a changed file has led to a failed reload. The new
+/// content may work later, as with a password that is rotated in the file before it is in the
+/// database.
 const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The parts of the process that report on the relay, and continue across reloads.
@@ -52,7 +55,8 @@ pub struct Service {
 /// The relay of a reloaded configuration, which has passed its checks and is ready to take over.
 struct PreparedRelay {
     relay: Relay<AnyBackend>,
-    /// The listener for its HTTP endpoint. It is `None` without an endpoint, or if the current one occupies the address.
+    /// The listener for its HTTP endpoint. It is `None` without an endpoint, or if the current one
+    /// occupies the address.
     listener: Option<TcpListener>,
     /// The certificate of its HTTP endpoint, or `None` for plain HTTP.
     certificate: Option<Arc<ServerCertificate>>,
@@ -79,8 +83,9 @@ impl From<Failure> for Refusal {
 type ReloadTask = JoinHandle<Result<PreparedRelay, Refusal>>;
 
 impl Service {
-    /// Starts the monitor, the alerts and the HTTP endpoint before `relay` runs, so that a halt at startup is reported too.
-    /// `listener` is the endpoint's socket, if the caller has already bound one.
+    /// Starts the monitor, the alerts and the HTTP endpoint before `relay` runs, so that a halt at
+    /// startup is reported too. `listener` is the endpoint's socket, if the caller has already
+    /// bound one.
     pub async fn start(
         relay: &Relay<AnyBackend>,
         listener: Option<TcpListener>,
@@ -97,8 +102,8 @@ impl Service {
         Ok(Self { monitor, alerts, _self_report: self_report, server, reloads })
     }
 
-    /// Runs `relay`, and its successor after each reload, until a stop is requested or a relay ends by itself. The monitor
-    /// and the alerts keep their state from one relay to the next.
+    /// Runs `relay`, and its successor after each reload, until a stop is requested or a relay ends
+    /// by itself. The monitor and the alerts keep their state from one relay to the next.
     pub async fn run(
         mut self,
         relay: Relay<AnyBackend>,
@@ -130,8 +135,9 @@ impl Service {
             .await?;
             let Some(PreparedRelay { relay: next, listener, certificate, file_digest }) = successor
             else {
-                // The process is exiting, so wait until the remaining OpenTelemetry spans are sent. A reload does not wait for
-                // them, because a hanging collector would delay the next relay.
+                // The process is exiting, so wait until the remaining OpenTelemetry spans are sent.
+                // A reload does not wait for them, because a hanging collector
+                // would delay the next relay.
                 if let Some(export) = export {
                     export.wait_for_flush().await;
                 }
@@ -139,9 +145,11 @@ impl Service {
             };
 
             relay = next;
-            // If the previous relay was reporting an outage, the new relay keeps reporting that outage until it has a status of its own.
+            // If the previous relay was reporting an outage, the new relay keeps reporting that
+            // outage until it has a status of its own.
             relay.inherit_outage(previous_status.borrow().clone());
-            // The new relay has new metrics, so carry the reload counters over, and count this reload.
+            // The new relay has new metrics, so carry the reload counters over, and count this
+            // reload.
             for (outcome, increment) in [("applied", 1), ("refused", 0)] {
                 let previous_count = previous_metrics.reloads.with_label_values(&[outcome]).get();
                 relay
@@ -179,14 +187,16 @@ impl Service {
                     });
                 }
             }
-            // This comes last, so that `/status` never shows an applied reload together with the previous relay's state.
+            // This comes last, so that `/status` never shows an applied reload together with the
+            // previous relay's state.
             self.reloads.record_applied(file_digest);
         }
     }
 }
 
-/// Starts the export of the relay's OpenTelemetry spans, or returns `None` if it is not configured or cannot start.
-/// A failure is only a warning, because a hosting platform may set unusable `OTEL_*` variables without the user's knowledge.
+/// Starts the export of the relay's OpenTelemetry spans, or returns `None` if it is not configured
+/// or cannot start. A failure is only a warning, because a hosting platform may set unusable
+/// `OTEL_*` variables without the user's knowledge.
 fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
     let (queue, export) = match SpanExport::start(&relay.config, &relay.metrics.spans) {
         Ok(Some(started)) => started,
@@ -201,8 +211,8 @@ fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
     Some(export)
 }
 
-/// Logs the configuration's warnings, assembles the status of `relay`, and starts its alerts. After a reload, those
-/// continue from the state of `previous_alerts`.
+/// Logs the configuration's warnings, assembles the status of `relay`, and starts its alerts. After
+/// a reload, those continue from the state of `previous_alerts`.
 fn start_reporting(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
@@ -210,7 +220,8 @@ fn start_reporting(
     certificate: Option<Arc<ServerCertificate>>,
     previous_alerts: Option<&Alerts>,
 ) -> (Status, Alerts) {
-    // Some warnings depend on the outbox tables' columns. No table has been read at this point, so the list is empty.
+    // Some warnings depend on the outbox tables' columns. No table has been read at this point, so
+    // the list is empty.
     let known_columns = [];
     for finding in validate::warnings(&relay.config, &known_columns) {
         warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
@@ -238,7 +249,8 @@ fn start_reporting(
     (status, alerts)
 }
 
-/// Starts the HTTP endpoint on `listener`, or else binds the address `listen`. Returns `None` if there is neither.
+/// Starts the HTTP endpoint on `listener`, or else binds the address `listen`. Returns `None` if
+/// there is neither.
 async fn start_endpoint(
     listener: Option<TcpListener>,
     listen: Option<SocketAddr>,
@@ -252,8 +264,8 @@ async fn start_endpoint(
     Ok(Some(HttpServer::start(listener, status)))
 }
 
-/// Runs one relay, which was created from `config`, until it ends. Returns its successor if it was drained for a reload.
-/// `current_address` is where the HTTP endpoint listens, if there is one.
+/// Runs one relay, which was created from `config`, until it ends. Returns its successor if it was
+/// drained for a reload. `current_address` is where the HTTP endpoint listens, if there is one.
 async fn run_until_stop_or_reload(
     relay: Relay<AnyBackend>,
     config: &Config,
@@ -263,7 +275,8 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
-    // The next relay inherits the journal, which is the web UI's history, and `skip`, the event IDs given to `run --skip`.
+    // The next relay inherits the journal, which is the web UI's history, and `skip`, the event IDs
+    // given to `run --skip`.
     let options = Options {
         is_reload: true,
         journal: journal.clone(),
@@ -348,7 +361,8 @@ fn stop_for_reload(running: &Config, next: &Config) -> StopRequest {
     }
 }
 
-/// Reads the configuration file again, and prepares its relay. `running` is the configuration of the current relay.
+/// Reads the configuration file again, and prepares its relay. `running` is the configuration of
+/// the current relay.
 async fn prepare_reload(
     running: Config,
     current_address: Option<SocketAddr>,
@@ -369,8 +383,8 @@ async fn prepare_reload(
         .map_err(|failure| Refusal { failure, line: None, file_digest: Some(file.digest()) })
 }
 
-/// Creates the relay for `config`, and runs the startup checks. It also binds the new HTTP address, unless that overlaps
-/// `current_address`.
+/// Creates the relay for `config`, and runs the startup checks. It also binds the new HTTP address,
+/// unless that overlaps `current_address`.
 async fn prepare_relay(
     config: Config,
     file_digest: String,
@@ -408,7 +422,8 @@ fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
-/// Aborts the pending reload, if there is one. Otherwise, it could bind the HTTP address that the next reload needs.
+/// Aborts the pending reload, if there is one. Otherwise, it could bind the HTTP address that the
+/// next reload needs.
 fn discard_reload(pending_reload: &mut Option<ReloadTask>) {
     if let Some(task) = pending_reload.take() {
         task.abort();
@@ -427,12 +442,14 @@ async fn wait_until_prepared(
     }
 }
 
-/// Waits for `delay`, and then until one of `files` differs from what it was when the configuration was read.
+/// Waits for `delay`, and then until one of `files` differs from what it was when the configuration
+/// was read.
 async fn wait_for_file_change(files: &[WatchedFile], mut delay: Duration) {
     loop {
         sleep(delay).await;
         let files = files.to_vec();
-        // The check runs on a blocking thread, because a file may be on a network file system that hangs.
+        // The check runs on a blocking thread, because a file may be on a network file system that
+        // hangs.
         let find = move || files.into_iter().find(WatchedFile::has_changed);
         if let Ok(Some(file)) = spawn_blocking(find).await {
             let file = file.path().display();

@@ -1,6 +1,9 @@
 //! Keeps the state and the report in this instance's entry up to date, for the other instances.
 //!
-//! Every change of the entry is a write to the database. So a report is replaced immediately only if its state, problems, obstacles or pauses have changed. If only its counts have changed, it is replaced at most once per `monitor.interval`. A change of an age or of an error's wording never replaces it.
+//! Every change of the entry is a write to the database. So a report is replaced immediately only
+//! if its state, problems, obstacles or pauses have changed. If only its counts have changed, it is
+//! replaced at most once per `monitor.interval`. A change of an age or of an error's wording never
+//! replaces it.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Turns Unix signals into requests to stop or reload the relay, which the service receives on a channel.
-//! A second stop signal exits the process immediately.
+//! Turns Unix signals into requests to stop or reload the relay, which the service receives on a
+//! channel. A second stop signal exits the process immediately.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -7,8 +7,8 @@ use tracing::{info, warn};
 
 use crate::primitives::failure::Failure;
 
-/// The capacity of the request channel. While it is full, reload requests are dropped, because a queued reload will read
-/// the same file.
+/// The capacity of the request channel. While it is full, reload requests are dropped, because a
+/// queued reload will read the same file.
 const MAX_QUEUED_REQUESTS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub enum ControlRequest {
 /// Receives the requests in the order of their signals.
 pub type ControlReceiver = mpsc::Receiver<ControlRequest>;
 
-/// Starts a task that listens for signals. Without a configuration file there is nothing to reload, so SIGHUP has its
-/// traditional meaning, a closed terminal, and stops the relay.
+/// Starts a task that listens for signals. Without a configuration file there is nothing to reload,
+/// so SIGHUP has its traditional meaning, a closed terminal, and stops the relay.
 pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
     let subscribe = |kind| {
         signal(kind).map_err(|error| Failure::transient("cannot listen for signals").cause(error))
@@ -49,7 +49,8 @@ pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
                 info!("shutting down; send the signal again to exit immediately");
                 is_stopping = true;
             }
-            // A full channel already holds a reload or a stop, so another reload can be dropped. A stop waits for room.
+            // A full channel already holds a reload or a stop, so another reload can be dropped. A
+            // stop waits for room.
             if sender.try_send(request).is_err() && request == ControlRequest::Stop {
                 sender.send(request).await.ok();
             }

@@ -1,5 +1,6 @@
-//! Polls the schema registry while the relay is a standby, so that the service can reload when there is a new version.
-//! After a takeover, events must not be encoded with an older version than the active relay was using.
+//! Polls the schema registry while the relay is a standby, so that the service can reload when
+//! there is a new version. After a takeover, events must not be encoded with an older version than
+//! the active relay was using.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -15,14 +16,15 @@ use crate::relay::report::state::{RelayStatus, State};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each wait is extended by this multiple of the last poll's duration, so that many subjects or a slow registry make
-/// polls less frequent.
+/// Each wait is extended by this multiple of the last poll's duration, so that many subjects or a
+/// slow registry make polls less frequent.
 const LOAD_TIME_MULTIPLIER: u32 = 4;
 
-/// Waits until the registry has a version that is missing from `loaded`, the schemas that the relay loads at its start.
-/// If no route depends on new versions, it never returns.
+/// Waits until the registry has a version that is missing from `loaded`, the schemas that the relay
+/// loads at its start. If no route depends on new versions, it never returns.
 ///
-/// It polls while the relay is a standby, and once more after a takeover, to catch a version that was registered just before.
+/// It polls while the relay is a standby, and once more after a takeover, to catch a version that
+/// was registered just before.
 pub(super) async fn wait_until_outdated(
     config: &Config,
     status: &Receiver<RelayStatus>,
@@ -51,7 +53,8 @@ pub(super) async fn wait_until_outdated(
             continue;
         }
 
-        // `load` stores the schemas in the routes, so give it a copy of them. With `Standby`, it fetches only the latest versions.
+        // `load` stores the schemas in the routes, so give it a copy of them. With `Standby`, it
+        // fetches only the latest versions.
         let mut routes = config.routes.clone();
         match Box::pin(registry::load(&mut routes, registry::LoadPurpose::Standby)).await {
             Ok(latest) => {

@@ -1,7 +1,8 @@
-//! Assembles the status, metrics and alert states of a relay for the HTTP endpoint and the alerts. The inputs come from the
-//! relay itself and from the [monitor](super).
+//! Assembles the status, metrics and alert states of a relay for the HTTP endpoint and the alerts.
+//! The inputs come from the relay itself and from the [monitor](super).
 //!
-//! Ages are computed for each request, because they must keep growing while a stuck relay reports nothing new.
+//! Ages are computed for each request, because they must keep growing while a stuck relay reports
+//! nothing new.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -73,8 +74,8 @@ pub use source::SourceIdentity;
 const POSTGRES_FIELDS: [&str; 5] =
     ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
 
-/// The only fields that `monitor` has in the `/status` of a Cassandra relay. `unread` describes the undelivered stray rows, and
-/// `looked_at` is the time of the last successful sample.
+/// The only fields that `monitor` has in the `/status` of a Cassandra relay. `unread` describes the
+/// undelivered stray rows, and `looked_at` is the time of the last successful sample.
 const CASSANDRA_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
 
 /// The shared handles through which the current status of one relay is read.
@@ -97,7 +98,8 @@ pub struct Status {
     pub instances: InstanceChannel,
     /// The relay's recent history, which the web UI shows.
     pub journal: Journal,
-    /// Derives the current problems, such as an unreachable sink, from a snapshot, and remembers when each began.
+    /// Derives the current problems, such as an unreachable sink, from a snapshot, and remembers
+    /// when each began.
     pub problems: ProblemTracker,
     /// Requests a reload, and reports the latest attempt.
     pub reloads: Reloads,
@@ -136,8 +138,9 @@ impl Status {
     }
 
     fn metrics_at(&self, now: Timestamp) -> Result<String, prometheus::Error> {
-        // `Readings` is the input of both the gauges and the alert rules. Its other fields, such as the time since the last
-        // delivery, are used only by the rules, so they keep their defaults here.
+        // `Readings` is the input of both the gauges and the alert rules. Its other fields, such as
+        // the time since the last delivery, are used only by the rules, so they keep their
+        // defaults here.
         let readings = Readings {
             relay: self.relay(),
             monitor: self.monitor_report(),
@@ -148,7 +151,8 @@ impl Status {
         self.metrics.render(gauges::gauges(&readings)?)
     }
 
-    /// Returns the pgoutput protocol in use, if the relay reads a slot with `large_transactions: stream`.
+    /// Returns the pgoutput protocol in use, if the relay reads a slot with `large_transactions:
+    /// stream`.
     fn pgoutput(&self) -> Option<PgoutputStatus> {
         // The gauge is 0 if no slot is being read.
         let protocol = self.metrics.pgoutput_protocol.get();
@@ -230,8 +234,8 @@ impl Status {
     }
 }
 
-/// The status at one moment, as `/status` returns it. Commands also parse it from relays of other versions, so a missing
-/// field gets its default.
+/// The status at one moment, as `/status` returns it. Commands also parse it from relays of other
+/// versions, so a missing field gets its default.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct StatusSnapshot {
@@ -245,7 +249,8 @@ pub struct StatusSnapshot {
     pub uptime_seconds: f64,
     /// The number of events read since the start or the last reload.
     pub events_received: u64,
-    /// The number of rows that appeared after their time range was read, and that a later scan found. Only Cassandra has it.
+    /// The number of rows that appeared after their time range was read, and that a later scan
+    /// found. Only Cassandra has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late_events: Option<u64>,
     /// This is set only while a slot is read with `large_transactions: stream`.
@@ -253,9 +258,11 @@ pub struct StatusSnapshot {
     pub pgoutput: Option<PgoutputStatus>,
     /// The number of expired rows that the last retention pass has kept.
     pub overdue_rows: u64,
-    /// The WAL past the confirmed position. It is `None` without a slot, and until the server has reported a position.
+    /// The WAL past the confirmed position. It is `None` without a slot, and until the server has
+    /// reported a position.
     pub confirmed_lag_bytes: Option<u64>,
-    /// The time since the commit of the oldest unsettled event, or `None` if all events are settled.
+    /// The time since the commit of the oldest unsettled event, or `None` if all events are
+    /// settled.
     pub oldest_unacknowledged_seconds: Option<f64>,
     pub monitor: SlotReport,
     /// The time since the monitor's last successful sample, or `None` before the first one.
@@ -322,7 +329,8 @@ struct PostgresStatus {
 pub struct PgoutputStatus {
     /// The version of the pgoutput protocol in use.
     pub protocol: i64,
-    /// How often the relay has fallen back from protocol 2 to 1, since the start or the last reload.
+    /// How often the relay has fallen back from protocol 2 to 1, since the start or the last
+    /// reload.
     pub fallbacks: u64,
 }
 
@@ -337,7 +345,8 @@ pub struct AlertsResponse {
 
 #[cfg(any(test, feature = "internals"))]
 impl Status {
-    /// Creates a status for tests, of a relay named `orders` with the sink `events`. Everything but `relay` is empty.
+    /// Creates a status for tests, of a relay named `orders` with the sink `events`. Everything but
+    /// `relay` is empty.
     pub fn example(relay: watch::Receiver<RelayStatus>) -> Result<Self, prometheus::Error> {
         let config = "{name: orders, source: {postgres: {url: postgres://localhost/shop}}}";
         // The configuration has neither a file nor environment variables.
@@ -363,7 +372,8 @@ impl Status {
     }
 }
 
-/// Returns `/metrics` of a relay that has not started, for the tests that compare it with the documentation.
+/// Returns `/metrics` of a relay that has not started, for the tests that compare it with the
+/// documentation.
 #[cfg(feature = "internals")]
 pub fn metrics_at_start() -> String {
     let relay = watch::Sender::new(RelayStatus::default()).subscribe();
@@ -371,10 +381,12 @@ pub fn metrics_at_start() -> String {
     text.unwrap_or_else(|error| error.to_string())
 }
 
-/// Returns the bytes of WAL past the confirmed position. It uses the newer of two views of the server: usually the relay's
-/// while that streams, and otherwise the monitor's. Returns `None` without a slot, or while neither can reach the server.
+/// Returns the bytes of WAL past the confirmed position. It uses the newer of two views of the
+/// server: usually the relay's while that streams, and otherwise the monitor's. Returns `None`
+/// without a slot, or while neither can reach the server.
 pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option<u64> {
-    // A relay that has lost its connection is `Starting` again. If the monitor's queries fail too, both views are outdated.
+    // A relay that has lost its connection is `Starting` again. If the monitor's queries fail too,
+    // both views are outdated.
     let is_server_unavailable =
         monitor.lag.failure.is_some() && matches!(relay.state, State::Starting { .. });
     if is_server_unavailable {
@@ -410,7 +422,8 @@ mod tests {
     use crate::relay::report::state::{BlockedDestination, SinkStatus, State};
     use crate::report::lag::LagReport;
 
-    /// Returns a relay that is 500 bytes of WAL behind, and whose oldest unsettled event was committed 10 s after the epoch.
+    /// Returns a relay that is 500 bytes of WAL behind, and whose oldest unsettled event was
+    /// committed 10 s after the epoch.
     fn blocked_relay() -> RelayStatus {
         RelayStatus {
             state: State::Blocked { reason: "topic `a` has no leader".to_owned() },
@@ -465,7 +478,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_confirmed_lag_comes_from_the_newer_view_of_the_server() {
-        // This builds a sample with the server's WAL position and the slot's lag behind it, in bytes.
+        // This builds a sample with the server's WAL position and the slot's lag behind it, in
+        // bytes.
         let monitor = |position, lag| SlotReport {
             wal_position: Lsn::new(position),
             slot: Some(SlotStatistics {

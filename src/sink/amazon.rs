@@ -1,11 +1,13 @@
-//! Implements the sinks for Amazon SQS and SNS. The shared driver in `sink::request` forms and schedules their batches.
+//! Implements the sinks for Amazon SQS and SNS. The shared driver in `sink::request` forms and
+//! schedules their batches.
 //!
 //! An event counts as delivered only if the response lists its entry as successful, with a message
 //! ID. No failure quotes the service's error message, which can contain the payload, a header or
 //! the session token.
 //!
 //! - `message` converts an event, and checks the limits that all queues and topics have.
-//! - `sqs` and `sns` encode the requests, and `response` parses the responses with the help of `xml`.
+//! - `sqs` and `sns` encode the requests, and `response` parses the responses with the help of
+//!   `xml`.
 //! - `error` classifies the services' error codes.
 //! - `region` derives endpoints and ARNs.
 //! - `transport` signs and posts a request.
@@ -41,7 +43,8 @@ use crate::net::aws::CredentialCache;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;
 
-/// What an attribute adds to its header's name and value: its type, or the JSON syntax if headers are combined.
+/// What an attribute adds to its header's name and value: its type, or the JSON syntax if headers
+/// are combined.
 const ATTRIBUTE_OVERHEAD_BYTES: usize = 32;
 
 /// Starts the sink. `destinations` are the queues or topics with fixed names, which a test start
@@ -63,8 +66,8 @@ pub(super) async fn start(
 struct AmazonConnector {
     config: AmazonConfig,
     credentials: Arc<CredentialCache>,
-    /// This is `None` except in a test start. In a running relay, a missing queue must not keep the
-    /// sink from connecting.
+    /// This is `None` except in a test start. In a running relay, a missing queue must not keep
+    /// the sink from connecting.
     probed_destinations: Option<Vec<String>>,
     /// A failed test start reports here which destination is at fault.
     mailbox: Mailbox,
@@ -151,7 +154,8 @@ impl Connection for AmazonConnection {
 
 fn into_reply(result: SendResult) -> Reply {
     let Err(failure) = result else { return Reply::Accepted };
-    // Connecting waits until there are credentials and a reachable endpoint. It cannot tell whether AWS accepts the credentials.
+    // Connecting waits until there are credentials and a reachable endpoint. It cannot tell whether
+    // AWS accepts the credentials.
     let must_reconnect = failure.scope() == FailureScope::Sink
         && ErrorCause::of(&failure) != ErrorCause::Credentials;
     if must_reconnect { Reply::Unreachable(failure) } else { Reply::Failed(failure) }

@@ -9,7 +9,8 @@ use crate::primitives::failure::Failure;
 /// How long a [`BrokerWait::Brief`] start waits. A healthy broker usually answers within this time.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
-/// How a starting sink waits for its first connection. Unless the start fails, the sink keeps connecting in the background.
+/// How a starting sink waits for its first connection. Unless the start fails, the sink keeps
+/// connecting in the background.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerWait {
     /// The start fails if the first attempt to connect does.
@@ -25,7 +26,8 @@ impl BrokerWait {
         self == Self::Required
     }
 
-    /// Returns the time after which the first attempt is abandoned, or `None` if only the client's own timeout applies.
+    /// Returns the time after which the first attempt is abandoned, or `None` if only the client's
+    /// own timeout applies.
     pub(super) fn limit(self) -> Option<Duration> {
         (self == Self::Brief).then_some(BRIEF_WAIT)
     }

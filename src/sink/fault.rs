@@ -1,4 +1,5 @@
-//! Identifies a sink's startup failure, so that a reload can tell a new fault from one the relay already has.
+//! Identifies a sink's startup failure, so that a reload can tell a new fault from one the relay
+//! already has.
 
 use siphasher::sip::SipHasher13;
 
@@ -55,12 +56,14 @@ impl<'a> SinkFault<'a> {
     /// Whether both are the same error for the same brokers and destination.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let class = self.failure.class();
-        // This is the broker's error code, if it sent one. An error without a code comes from the client library, and may be
-        // caused by its settings, such as librdkafka's properties. Those must then be equal too.
+        // This is the broker's error code, if it sent one. An error without a code comes from the
+        // client library, and may be caused by its settings, such as librdkafka's
+        // properties. Those must then be equal too.
         let code = self.failure.error_code();
         let compare_client_settings = code.is_none();
         let same_brokers = self.sink.has_same_servers(other.sink, compare_client_settings);
-        // The codes of transient failures are not compared, because one outage yields different codes on each attempt.
+        // The codes of transient failures are not compared, because one outage yields different
+        // codes on each attempt.
         let same_code = class == FailureClass::Transient || code == other.failure.error_code();
         same_brokers
             && same_code

@@ -1,6 +1,7 @@
 //! Implements the webhook sink, which sends one `POST` per event (docs/http.md).
 //!
-//! The configured URL may contain a secret, so error messages show only its origin, the endpoint's `address`.
+//! The configured URL may contain a secret, so error messages show only its origin, the endpoint's
+//! `address`.
 //!
 //! - `connect` tests that the receiver can be reached, and builds the HTTP client.
 //! - `message` builds and signs the request for an event.
@@ -26,8 +27,8 @@ use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;
 
-/// The most of a response body that is read. A body is read only so that the connection can be reused, and a larger
-/// one closes the connection.
+/// The most of a response body that is read. A body is read only so that the connection can be
+/// reused, and a larger one closes the connection.
 const MAX_RESPONSE_BODY_BYTES: usize = 64 << 10;
 /// How long to wait for a response body before the connection is closed instead.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,9 +41,11 @@ pub(super) async fn start(
     RequestSink::start(connect::HttpConnector(config.clone()), context).await
 }
 
-/// The shared driver's handle for sending requests to the receiver. It stands for a whole pool of TCP connections.
+/// The shared driver's handle for sending requests to the receiver. It stands for a whole pool of
+/// TCP connections.
 struct HttpConnection {
-    /// The HTTP client's connections, which are replaced from time to time so that requests can reach other servers.
+    /// The HTTP client's connections, which are replaced from time to time so that requests can
+    /// reach other servers.
     pool: RenewedPool,
     config: HttpSinkConfig,
 }
@@ -50,7 +53,8 @@ struct HttpConnection {
 impl Connection for HttpConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let reply = self.post(event, deduplication_id).await;
-        // Unless the event itself is at fault, the pool replaces its connections early, as new ones may reach a healthy server.
+        // Unless the event itself is at fault, the pool replaces its connections early, as new ones
+        // may reach a healthy server.
         if matches!(&reply, Reply::Failed(failure) if !failure.is_caused_by_event()) {
             self.pool.on_failure();
         }
@@ -95,8 +99,8 @@ impl HttpConnection {
                 }
             };
 
-            // A failed retry is always reported as unconfirmed. Even if it could not connect, the first attempt may have reached the
-            // receiver.
+            // A failed retry is always reported as unconfirmed. Even if it could not connect, the
+            // first attempt may have reached the receiver.
             if is_retry {
                 let message =
                     format!("no valid response from `{address}`: {}", root_cause_message(&error));
@@ -109,7 +113,8 @@ impl HttpConnection {
                     &root_cause_message(&error),
                 ));
             }
-            // A server may close an idle connection just as it is reused, so the request gets a second attempt.
+            // A server may close an idle connection just as it is reused, so the request gets a
+            // second attempt.
             is_retry = true;
         }
     }

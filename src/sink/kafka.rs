@@ -186,8 +186,8 @@ impl KafkaSink {
         }
 
         let now = Instant::now();
-        // This is the topic's limit on how far a timestamp may be from the current time. The sink reads it only after the
-        // topic has rejected a timestamp.
+        // This is the topic's limit on how far a timestamp may be from the current time. The sink
+        // reads it only after the topic has rejected a timestamp.
         if let (Some(limit), Some(time)) = (&state.timestamp_limit, timestamp_millis(event))
             && limit.would_reject(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
@@ -202,7 +202,8 @@ impl KafkaSink {
                 &state.size_limit,
                 self.shared.max_event_size,
             )),
-            // The topic has just rejected an event that was no larger, but this one may compress better.
+            // The topic has just rejected an event that was no larger, but this one may compress
+            // better.
             SizeVerdict::PossiblyTooLarge => {
                 Some(error_context.possibly_too_large(&topic.name, size))
             }
@@ -213,18 +214,21 @@ impl KafkaSink {
         }
     }
 
-    /// Rejects an event without sending it. No other event is accepted until the relay has taken the report.
+    /// Rejects an event without sending it. No other event is accepted until the relay has taken
+    /// the report.
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
         // If this event is a suspect, it now has its outcome, so isolation must no longer wait for
         // it.
         self.shared.suspects.lock().remove(&id);
-        // `enqueue` declines all events until the relay has taken these reports, so `Room` tells the relay to offer them again.
+        // `enqueue` declines all events until the relay has taken these reports, so `Room` tells
+        // the relay to offer them again.
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
         let rejection_report = &mut self.rejection_report;
         self.shared.mailbox.put_all_numbered(reports, |number| *rejection_report = number);
     }
 
-    /// Tells the driver to stop. Events in flight may be acknowledged until `deadline`. Only the first call has an effect.
+    /// Tells the driver to stop. Events in flight may be acknowledged until `deadline`. Only the
+    /// first call has an effect.
     fn request_stop(&self, deadline: Instant) {
         self.active.lock().pool.submit(Command::Stop(deadline));
         self.driver.unpark();
@@ -239,12 +243,14 @@ impl KafkaSink {
         }
     }
 
-    /// Returns whether the event must wait, because its topic was retired after the event got its lane. The partition count
-    /// may have changed unnoticed since then, so this also sends `Report::Relane`, and the event gets its lane again.
+    /// Returns whether the event must wait, because its topic was retired after the event got its
+    /// lane. The partition count may have changed unnoticed since then, so this also sends
+    /// `Report::Relane`, and the event gets its lane again.
     fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
-        // Until the relay has taken the announcement of a new partition count, `lane` may be based on the old one.
+        // Until the relay has taken the announcement of a new partition count, `lane` may be based
+        // on the old one.
         let is_announced = state.announced_count(self.shared.mailbox.reports_taken()).is_some();
         // A topic that was retired awaits a lookup before it accepts events again.
         let must_wait = state.awaits_lookup() || !is_announced;
@@ -256,10 +262,11 @@ impl KafkaSink {
         must_wait
     }
 
-    /// Returns the event's topic. A new topic is added to the table, and the driver is woken to look it up.
+    /// Returns the event's topic. A new topic is added to the table, and the driver is woken to
+    /// look it up.
     fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
-        // The configuration ensures that a route to a Kafka sink has a topic. RabbitMQ's `Exchange` is only here to make the
-        // pattern exhaustive.
+        // The configuration ensures that a route to a Kafka sink has a topic. RabbitMQ's `Exchange`
+        // is only here to make the pattern exhaustive.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
         if let Some(topic) = self.topics.find(name) {
@@ -329,11 +336,11 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Gives one event to a producer, which copies it. An event that the broker would certainly reject is rejected locally, even
-    /// if earlier events of its lane are still in flight.
+    /// Gives one event to a producer, which copies it. An event that the broker would certainly
+    /// reject is rejected locally, even if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        // The relay does not know yet of the last local rejection. This event may have the same key as the rejected one, and
-        // would then overtake it.
+        // The relay does not know yet of the last local rejection. This event may have the same key
+        // as the rejected one, and would then overtake it.
         if self.shared.mailbox.reports_taken() < self.rejection_report {
             return false;
         }
@@ -352,7 +359,8 @@ impl SinkClient for KafkaSink {
         let mut active = self.active.lock();
         // There are no producers while they are being replaced.
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
-        // If the partition has closed or a delivery has failed, a `Report::Reset` will make the relay offer the event again.
+        // If the partition has closed or a delivery has failed, a `Report::Reset` will make the
+        // relay offer the event again.
         let Some(leader) = topic.lock().leader_if_open(partition) else { return false };
         if producers.deliveries.has_failed() {
             return false;
@@ -367,7 +375,8 @@ impl SinkClient for KafkaSink {
         match producers.submit(&record) {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
-                // The driver needs waking if nothing was in flight before. The pool reads the clock only in that case.
+                // The driver needs waking if nothing was in flight before. The pool reads the clock
+                // only in that case.
                 let must_wake_driver = pool.on_sent(lane, size, Instant::now);
                 if must_wake_driver {
                     self.driver.unpark();
@@ -384,8 +393,8 @@ impl SinkClient for KafkaSink {
                 self.reject(id, error::too_large_for_client(size));
                 true
             }
-            // Any other error counts as a failed delivery, so the driver replaces the producers. librdkafka has not queued
-            // the event, so no broker can have written it.
+            // Any other error counts as a failed delivery, so the driver replaces the producers.
+            // librdkafka has not queued the event, so no broker can have written it.
             Err(code) => {
                 producers.deliveries.fail(FailedDelivery {
                     id,
@@ -481,13 +490,16 @@ fn send(
     producer.send(record).map_err(|(error, _)| error::code(&error))
 }
 
-/// Returns the event's timestamp in milliseconds since the Unix epoch. The current time replaces a commit time in the future.
+/// Returns the event's timestamp in milliseconds since the Unix epoch. The current time replaces a
+/// commit time in the future.
 ///
-/// For a row that was read from its table, the creation time stands in for the commit time. It is hours ahead if the column holds
-/// local time east of UTC, and Kafka 4 rejects such a record by default. Replacing it only here also covers the events that are
-/// already parked, and keeps the value and headers of a redelivered event the same.
+/// For a row that was read from its table, the creation time stands in for the commit time. It is
+/// hours ahead if the column holds local time east of UTC, and Kafka 4 rejects such a record by
+/// default. Replacing it only here also covers the events that are already parked, and keeps the
+/// value and headers of a redelivered event the same.
 fn timestamp_millis(event: &RoutedEvent) -> Option<i64> {
-    /// How far ahead a commit time may be, so that ordinary clock skew does not give a duplicate another timestamp.
+    /// How far ahead a commit time may be, so that ordinary clock skew does not give a duplicate
+    /// another timestamp.
     const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
 
     let mut micros = event.timestamp_micros?;

@@ -1,7 +1,8 @@
-//! Carries a sink's reports, such as acknowledgements, from the sink's threads to the relay, in order.
+//! Carries a sink's reports, such as acknowledgements, from the sink's threads to the relay, in
+//! order.
 //!
-//! The relay is woken once, however many reports accumulate before it takes them. At full speed, one wake-up covers
-//! hundreds of deliveries.
+//! The relay is woken once, however many reports accumulate before it takes them. At full speed,
+//! one wake-up covers hundreds of deliveries.
 //!
 //! Some reports change what the relay may send. For example, after a sink has rejected an event,
 //! the relay keeps offering the later events of that key until it takes the report, and the sink
@@ -50,13 +51,15 @@ impl Mailbox {
         self.put(Report::Outcome(id, outcome));
     }
 
-    /// Appends several reports, with one lock and at most one wake-up. The iterator runs under the lock, so it must not block.
+    /// Appends several reports, with one lock and at most one wake-up. The iterator runs under the
+    /// lock, so it must not block.
     pub fn put_all(&self, reports: impl IntoIterator<Item = Report>) {
         self.put_all_numbered(reports, |_| {});
     }
 
-    /// Appends the reports like [`Mailbox::put_all`], and calls `on_numbered` with the last one's sequence number before the
-    /// relay can take any of them. The relay has taken them all once [`Mailbox::reports_taken`] reaches that number.
+    /// Appends the reports like [`Mailbox::put_all`], and calls `on_numbered` with the last one's
+    /// sequence number before the relay can take any of them. The relay has taken them all once
+    /// [`Mailbox::reports_taken`] reaches that number.
     pub fn put_all_numbered(
         &self,
         reports: impl IntoIterator<Item = Report>,
@@ -75,7 +78,8 @@ impl Mailbox {
         }
     }
 
-    /// Records whether the sink is connected to its broker. This adds no report, and does not wake the relay.
+    /// Records whether the sink is connected to its broker. This adds no report, and does not wake
+    /// the relay.
     pub fn set_connected(&self, is_connected: bool) {
         self.contents.is_connected.store(is_connected, Ordering::Relaxed);
     }
@@ -89,13 +93,14 @@ impl Mailbox {
         self.contents.reports.lock().iter().for_each(visit);
     }
 
-    /// Returns how many reports the relay has taken, which is also the sequence number of the last of them.
+    /// Returns how many reports the relay has taken, which is also the sequence number of the last
+    /// of them.
     pub fn reports_taken(&self) -> u64 {
         self.contents.taken.load(Ordering::Acquire)
     }
 
-    /// Waits until the mailbox has a report. This is cancel safe. The mailbox must not share its `Notify` with another, whose
-    /// waiter could consume the wake-up.
+    /// Waits until the mailbox has a report. This is cancel safe. The mailbox must not share its
+    /// `Notify` with another, whose waiter could consume the wake-up.
     #[cfg(any(test, feature = "internals"))]
     pub async fn wait_for_report(&self) {
         while self.contents.reports.lock().is_empty() {
@@ -103,8 +108,9 @@ impl Mailbox {
         }
     }
 
-    /// Moves all reports into the empty vector `into`, by swapping it with the queue so that its allocation is reused. The
-    /// caller must handle all of them before it gives the sink another event, because the sink treats a taken report as handled.
+    /// Moves all reports into the empty vector `into`, by swapping it with the queue so that its
+    /// allocation is reused. The caller must handle all of them before it gives the sink
+    /// another event, because the sink treats a taken report as handled.
     pub fn take(&self, into: &mut Vec<Report>) {
         debug_assert!(into.is_empty());
         let mut reports = self.contents.reports.lock();

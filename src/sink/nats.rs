@@ -1,10 +1,12 @@
 //! Publishes events to NATS JetStream through `async-nats` (docs/nats.md).
 //!
-//! This module implements one connection. The driver in `sink::request` runs the concurrent requests, and reconnects. Each
-//! event is one NATS request, and counts as delivered only when a stream acknowledges it.
+//! This module implements one connection. The driver in `sink::request` runs the concurrent
+//! requests, and reconnects. Each event is one NATS request, and counts as delivered only when a
+//! stream acknowledges it.
 //!
 //! - `check` inspects the streams for `pgoutbox check`.
-//! - `connect` logs in to a server, and records the disconnections and permission errors that it reports.
+//! - `connect` logs in to a server, and records the disconnections and permission errors that it
+//!   reports.
 //! - `message` converts an event to a publish request, and interprets the reply.
 //! - `streams` finds and creates streams through the JetStream API.
 
@@ -28,8 +30,8 @@ use crate::config::{NatsConfig, TargetConfig};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::routing::RoutedEvent;
 
-/// How often a waiting request checks whether it was denied or has timed out. The server reports a missing permission out
-/// of band, and never replies to the request.
+/// How often a waiting request checks whether it was denied or has timed out. The server reports a
+/// missing permission out of band, and never replies to the request.
 const DENIAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts a NATS sink. `targets` are the subject templates of its routes, whose streams a test
@@ -56,7 +58,8 @@ struct NatsConnection {
     settings: NatsConnector,
     /// The disconnections and permission errors that the client reports outside any request.
     server_events: Arc<ServerEvents>,
-    /// Lets only one failed event at a time check for a missing stream, which limits the load on the JetStream API.
+    /// Lets only one failed event at a time check for a missing stream, which limits the load on
+    /// the JetStream API.
     diagnosis_lock: Mutex<()>,
 }
 
@@ -107,7 +110,8 @@ impl Connection for NatsConnection {
 }
 
 impl NatsConnection {
-    /// Finds out why a publish to `subject` got no acknowledgement, and returns the failure with its fix.
+    /// Finds out why a publish to `subject` got no acknowledgement, and returns the failure with
+    /// its fix.
     async fn diagnose_failed_publish(&self, subject: &str, error: RequestErrorKind) -> Reply {
         if error == RequestErrorKind::MaxPayloadExceeded {
             let message = format!(
@@ -121,13 +125,15 @@ impl NatsConnection {
             );
         }
 
-        // NATS answers "no responders" if nothing listens on the subject. That happens both if the stream is missing and
-        // while it elects a leader, so ask the JetStream API. This call also creates the stream, if that is configured.
+        // NATS answers "no responders" if nothing listens on the subject. That happens both if the
+        // stream is missing and while it elects a leader, so ask the JetStream API. This
+        // call also creates the stream, if that is configured.
         if let Some(failure) = self.diagnose_missing_stream(subject).await {
             return Reply::Failed(failure);
         }
 
-        // Acknowledgements arrive on subjects below `inbox_prefix`, so the user must be allowed to subscribe to those.
+        // Acknowledgements arrive on subjects below `inbox_prefix`, so the user must be allowed to
+        // subscribe to those.
         let failure = Failure::transient(format!("no stream acknowledged the event for `{subject}`"))
             .fix(format!("check that JetStream is enabled, that a stream has this subject and a leader, and that the user may \
                   subscribe to `{}.>`", self.settings.config.inbox_prefix));

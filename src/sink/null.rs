@@ -1,5 +1,5 @@
-//! Implements a sink that discards every event, and acknowledges it from another thread. Benchmarks and tests use it to
-//! run the relay without a broker.
+//! Implements a sink that discards every event, and acknowledges it from another thread. Benchmarks
+//! and tests use it to run the relay without a broker.
 //!
 //! Brokers acknowledge in batches and out of order, so this does too.
 
@@ -34,7 +34,8 @@ impl NullSink {
         Ok(Self { pending_batch: Vec::new(), batches })
     }
 
-    /// Adds a delivery to the pending batch, and sends the batch if it is full. Returns whether it was accepted, which it always is.
+    /// Adds a delivery to the pending batch, and sends the batch if it is full. Returns whether it
+    /// was accepted, which it always is.
     fn push(&mut self, id: DeliveryId) -> bool {
         self.pending_batch.push(id);
         if self.pending_batch.len() >= EVENTS_PER_BATCH {
@@ -51,7 +52,8 @@ impl SinkClient for NullSink {
         (Lane(event.ordering_key.unwrap_or(0)), accepts_events)
     }
 
-    /// Allows any number of events in flight per lane, because the order of discarded events does not matter.
+    /// Allows any number of events in flight per lane, because the order of discarded events does
+    /// not matter.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::Unlimited
     }
@@ -79,7 +81,8 @@ fn acknowledge(batches: &Receiver<Vec<DeliveryId>>, mailbox: &Mailbox) {
 mod tests {
     use super::*;
 
-    /// Waits for at least `count` acknowledgements, and returns their delivery IDs in the order of arrival.
+    /// Waits for at least `count` acknowledgements, and returns their delivery IDs in the order of
+    /// arrival.
     async fn acknowledged(mailbox: &Mailbox, count: usize) -> Vec<u64> {
         let mut ids = Vec::new();
         while ids.len() < count {

@@ -1,13 +1,15 @@
-//! Lets the sinks' tests run the commands of a fix in a real shell, as an operator who pastes them would.
+//! Lets the sinks' tests run the commands of a fix in a real shell, as an operator who pastes them
+//! would.
 //!
-//! Stubs replace the brokers' tools and record their arguments, so that a test can verify that every name is quoted.
+//! Stubs replace the brokers' tools and record their arguments, so that a test can verify that
+//! every name is quoted.
 
 use std::process::Command;
 
 use crate::primitives::failure::Failure;
 
-/// Names with characters that are special to a shell, a terminal or a regular expression. Those with `touch ran` create a
-/// file if they are not quoted correctly.
+/// Names with characters that are special to a shell, a terminal or a regular expression. Those
+/// with `touch ran` create a file if they are not quoted correctly.
 pub(super) const AWKWARD_NAMES: [&str; 8] = [
     "outbox.event.order",
     "a'$(touch ran)'",
@@ -19,20 +21,21 @@ pub(super) const AWKWARD_NAMES: [&str; 8] = [
     "grün\u{1b}[2J",
 ];
 
-/// A Bash prelude that replaces each tool with a function that prints the tool's name and arguments. Each word ends with
-/// the byte 0, and each call with the byte 1.
+/// A Bash prelude that replaces each tool with a function that prints the tool's name and
+/// arguments. Each word ends with the byte 0, and each call with the byte 1.
 const STUBS: &str = r#"
 record() { printf '%s\0' "$@"; printf '\1'; }
 for tool in rabbitmqctl rabbitmqadmin kafka-acls.sh kafka-configs.sh kafka-topics.sh; do
     eval "$tool() { record $tool \"\$@\"; }"
 done"#;
 
-/// Runs the commands in the failure's fix, and returns the name and arguments of each tool that they call. Panics if a
-/// command fails or creates a file.
+/// Runs the commands in the failure's fix, and returns the name and arguments of each tool that
+/// they call. Panics if a command fails or creates a file.
 #[track_caller]
 pub(super) fn run_fix_commands(failure: &Failure) -> Vec<Vec<String>> {
     let fix = failure.known_fix().unwrap();
-    // Every second piece lies between backticks. Such a code span is a command if it contains a space, and otherwise a name.
+    // Every second piece lies between backticks. Such a code span is a command if it contains a
+    // space, and otherwise a name.
     let code_spans = fix.split('`').skip(1).step_by(2);
     let commands = code_spans.filter(|code| code.contains(' '));
     // `unroutable: drop` also contains a space, but is a setting for the configuration file.

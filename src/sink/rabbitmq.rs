@@ -1,4 +1,5 @@
-//! Publishes events to RabbitMQ through the AMQP client lapin. This file is the side of the sink that the relay calls.
+//! Publishes events to RabbitMQ through the AMQP client lapin. This file is the side of the sink
+//! that the relay calls.
 //!
 //! ```text
 //!  relay ── event batches ─▶ state ── actions ─▶ driver ── publish ─▶ lapin ─▶ broker
@@ -6,9 +7,10 @@
 //!    └─── Mailbox ◀─ reports ─┘ └───── events ─────┘ └──── confirms ────┘
 //! ```
 //!
-//! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, and only a
-//! limited number may await their publisher confirms. The driver reconnects, never lapin. [`tap`] parses the incoming
-//! bytes for what lapin does not expose: the server's properties, and which messages were returned as unroutable.
+//! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are
+//! published in order, and only a limited number may await their publisher confirms. The driver
+//! reconnects, never lapin. [`tap`] parses the incoming bytes for what lapin does not expose: the
+//! server's properties, and which messages were returned as unroutable.
 //!
 //! # Terms
 //!
@@ -79,7 +81,8 @@ use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::{Destination, RoutedEvent};
 
-/// The most messages that are collected before they are passed to the driver, which saves it a wake-up for each.
+/// The most messages that are collected before they are passed to the driver, which saves it a
+/// wake-up for each.
 const MAX_BATCH_MESSAGES: usize = 64;
 
 /// How long after the grace period of a stop the driver's task is aborted.
@@ -100,7 +103,8 @@ pub struct RabbitMqSink {
     max_unsettled_per_key: usize,
     /// The driver's task. It is `None` once the sink is stopping.
     driver: Option<JoinHandle<()>>,
-    /// Descriptions of the exchanges and queues that were missing at the start, and that the sink is configured to create.
+    /// Descriptions of the exchanges and queues that were missing at the start, and that the sink
+    /// is configured to create.
     missing: Vec<String>,
 }
 
@@ -114,7 +118,8 @@ pub struct RabbitMqStartOptions<'a> {
     pub connection_name: &'a str,
     /// The exchanges that routes name without placeholders.
     pub exchanges: &'a [String],
-    /// The queues that routes address directly, through RabbitMQ's default exchange, and whose names have no placeholders.
+    /// The queues that routes address directly, through RabbitMQ's default exchange, and whose
+    /// names have no placeholders.
     pub queues: &'a [String],
     /// Whether this is a test start, which fails if a destination is unusable.
     pub is_dry_run: bool,
@@ -151,7 +156,8 @@ impl RabbitMqSink {
                     link.broker.create_all(create, exchanges, queues, options.is_dry_run).await
                 }
                 None => {
-                    // Without `create`, the list of objects to create is empty, and a missing exchange is an error.
+                    // Without `create`, the list of objects to create is empty, and a missing
+                    // exchange is an error.
                     link.broker.verify_exchanges_exist(options.exchanges).await.map(|()| Vec::new())
                 }
             };
@@ -161,7 +167,8 @@ impl RabbitMqSink {
                     mailbox.put(Report::Blocked { destination, failure: failure.clone() });
                     return Err(failure);
                 }
-                // One destination must not stop the others. It is tried again when its first event arrives.
+                // One destination must not stop the others. It is tried again when its first event
+                // arrives.
                 Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
                     tracing::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
@@ -172,7 +179,8 @@ impl RabbitMqSink {
         let limits = match &link {
             Ok(link) => link.broker.limits,
             Err(_) => {
-                // No server has announced its version, so use the configured or default size limits until one connects.
+                // No server has announced its version, so use the configured or default size limits
+                // until one connects.
                 let server_properties = None;
                 MessageLimits::new(MAX_FRAME_BYTES, server_properties, config.max_message_size)
             }
@@ -222,8 +230,8 @@ impl SinkClient for RabbitMqSink {
         }
     }
 
-    /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
-    /// is accepted, and immediately reported as rejected.
+    /// Accepts one event without waiting, or returns false if there is no room. An event that can
+    /// never be a valid AMQP message is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // The event is declined if too many messages are in flight, or if the relay has not taken
         // the last reset yet.

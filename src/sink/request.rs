@@ -1,11 +1,13 @@
-//! Implements the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or per batch of events.
-//! Such a sink only implements [`Connector`] and [`Connection`].
+//! Implements the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per
+//! event or per batch of events. Such a sink only implements [`Connector`] and [`Connection`].
 //!
-//! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The sink also limits its
-//! total of events in flight, and the relay decides how the destinations share them.
+//! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The
+//! sink also limits its total of events in flight, and the relay decides how the destinations share
+//! them.
 //!
 //! - `batch` combines the waiting events into requests, if the receiver accepts several at once.
-//! - `deduplication` computes each event's *deduplication ID*, by which the receiver can recognize a redelivered event.
+//! - `deduplication` computes each event's *deduplication ID*, by which the receiver can recognize
+//!   a redelivered event.
 //! - `driver` is the background task that connects, sends the requests and reports their outcomes.
 //! - `inbox` queues the events between the relay and that task.
 //! - `throttling` keeps an event from being sent again before its `Retry-After` has passed.
@@ -53,15 +55,18 @@ pub(super) struct SinkContext<'a> {
 pub(super) trait Connector: Send + Sync + 'static {
     type Connection: Connection;
 
-    /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again. This is for a broker that
-    /// remembers only recent IDs. With unchanged IDs, it would store a key's old events again but discard the recent ones as
-    /// duplicates, so that the key would end on an outdated event.
+    /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again.
+    /// This is for a broker that remembers only recent IDs. With unchanged IDs, it would store
+    /// a key's old events again but discard the recent ones as duplicates, so that the key
+    /// would end on an outdated event.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = false;
 
-    /// Whether the receiver gets the event's message key, which is then part of the deduplication ID.
+    /// Whether the receiver gets the event's message key, which is then part of the deduplication
+    /// ID.
     const SENDS_MESSAGE_KEY: bool = false;
 
-    /// The most events in one request. A sink that allows several implements [`Connection::send_batch`].
+    /// The most events in one request. A sink that allows several implements
+    /// [`Connection::send_batch`].
     const MAX_BATCH_EVENTS: usize = 1;
 
     /// The limit on the total [`Self::message_bytes`] of a batch. A larger event is sent alone.
@@ -80,15 +85,17 @@ pub(super) trait Connector: Send + Sync + 'static {
 
 /// A client that sends events to the receiver. The driver calls it for several events concurrently.
 pub(super) trait Connection: Send + Sync + 'static {
-    /// Sends one event and waits for the reply. The implementation must apply a timeout, because the driver has none.
+    /// Sends one event and waits for the reply. The implementation must apply a timeout, because
+    /// the driver has none.
     fn send(
         &self,
         event: &RoutedEvent,
         deduplication_id: &str,
     ) -> impl Future<Output = Reply> + Send;
 
-    /// Sends two or more events in one request, and returns one reply for each, in the same order. The events have the same
-    /// destination, and different ordering keys. Like [`Self::send`], which gets the single events, it must apply a timeout.
+    /// Sends two or more events in one request, and returns one reply for each, in the same order.
+    /// The events have the same destination, and different ordering keys. Like [`Self::send`],
+    /// which gets the single events, it must apply a timeout.
     fn send_batch(&self, entries: &[BatchEntry<'_>]) -> impl Future<Output = Vec<Reply>> + Send {
         async move {
             let mut replies = Vec::new();
@@ -123,14 +130,16 @@ pub(super) struct BatchEntry<'a> {
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     Accepted,
-    /// The failure's class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
+    /// The failure's class says whether the event is invalid, the destination needs an operator, or
+    /// a retry may succeed.
     Failed(Failure),
     /// The sink must connect again.
     Unreachable(Failure),
 }
 
 impl Reply {
-    /// Builds the reply for a request that the receiver may or may not have accepted, as after a timeout.
+    /// Builds the reply for a request that the receiver may or may not have accepted, as after a
+    /// timeout.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
         Self::Failed(failure.unacknowledged())
     }
@@ -148,7 +157,8 @@ impl Reply {
                 Outcome::Rejected(failure)
             }
             Self::Failed(failure) => Outcome::Returned(failure),
-            // The scope makes the relay blame the whole sink, and not this event or its destination.
+            // The scope makes the relay blame the whole sink, and not this event or its
+            // destination.
             Self::Unreachable(failure) => Outcome::Returned(failure.with_scope(FailureScope::Sink)),
         }
     }
@@ -157,7 +167,8 @@ impl Reply {
 /// How much of a header's name an error message quotes.
 const MAX_QUOTED_NAME_CHARS: usize = 100;
 
-/// Builds the failure for a header that cannot be sent. It omits the header's value, which may be a secret.
+/// Builds the failure for a header that cannot be sent. It omits the header's value, which may be a
+/// secret.
 pub(super) fn invalid_header(name: &str) -> Failure {
     let name: String = name.escape_default().take(MAX_QUOTED_NAME_CHARS).collect();
     Failure::new(
@@ -168,7 +179,8 @@ pub(super) fn invalid_header(name: &str) -> Failure {
     .fix("change the route's `headers` or `headers_from`")
 }
 
-/// The relay's handle to a running sink. It queues events in the inbox, from which the driver task sends them.
+/// The relay's handle to a running sink. It queues events in the inbox, from which the driver task
+/// sends them.
 #[derive(Debug)]
 pub(super) struct RequestSink {
     inbox: Arc<RequestInbox>,
@@ -178,7 +190,8 @@ pub(super) struct RequestSink {
 }
 
 impl RequestSink {
-    /// Tries once to connect, and spawns the driver. If that attempt fails and the broker is not required, the driver retries.
+    /// Tries once to connect, and spawns the driver. If that attempt fails and the broker is not
+    /// required, the driver retries.
     pub(super) async fn start<C: Connector>(
         connector: C,
         context: SinkContext<'_>,
@@ -253,7 +266,8 @@ impl SinkClient for RequestSink {
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // `finish` makes the driver exit once it is idle. It returns `false` without a connection, when nothing is in flight.
+            // `finish` makes the driver exit once it is idle. It returns `false` without a
+            // connection, when nothing is in flight.
             let may_have_deliveries = self.inbox.finish();
             if may_have_deliveries {
                 timeout(grace, &mut self.driver).await.ok();

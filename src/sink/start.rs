@@ -50,10 +50,12 @@ pub async fn start(
     let started = match sink {
         SinkConfig::Kafka(kafka) => {
             let mut kafka = kafka.clone();
-            // Unless the user has set `linger.ms`, the relay forms the batches itself by delaying events.
+            // Unless the user has set `linger.ms`, the relay forms the batches itself by delaying
+            // events.
             if sink.batches_adaptively() {
-                // The client still needs a short linger, or it would send the start of a batch while the relay enqueues the rest.
-                // All property values have the type `Secret`, because some are passwords.
+                // The client still needs a short linger, or it would send the start of a batch
+                // while the relay enqueues the rest. All property values have the
+                // type `Secret`, because some are passwords.
                 let millis = config.client_linger().as_secs_f64() * 1000.0;
                 kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
             }
@@ -116,7 +118,8 @@ pub async fn start(
             NullSink::start(mailbox).map(boxed)
         }
     };
-    // Only the stdout and null sinks get here, and they fail only if their thread cannot be spawned.
+    // Only the stdout and null sinks get here, and they fail only if their thread cannot be
+    // spawned.
     started.map_err(|error| Failure::transient("cannot start a thread").cause(error))
 }
 
@@ -202,8 +205,8 @@ async fn probe_with_mailboxes<'a>(
     Ok(probes)
 }
 
-/// Returns the sink's topics or exchanges whose names have no template placeholder, sorted and without duplicates.
-/// RabbitMQ's default exchange is left out, because it always exists.
+/// Returns the sink's topics or exchanges whose names have no template placeholder, sorted and
+/// without duplicates. RabbitMQ's default exchange is left out, because it always exists.
 pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
     let names = config.targets(sink_index).filter_map(|target| match target {
         TargetConfig::Topic { topic, .. } => topic.literal(),

@@ -1,7 +1,9 @@
-//! Implements the sink that writes one line per event to standard output: JSON for a pipe, and a summary for a terminal.
+//! Implements the sink that writes one line per event to standard output: JSON for a pipe, and a
+//! summary for a terminal.
 //!
-//! A write blocks for as long as nobody reads the pipe, so a separate writer thread does the writing. An event is
-//! acknowledged once its line has been written and flushed. After the pipe is closed, nothing is acknowledged.
+//! A write blocks for as long as nobody reads the pipe, so a separate writer thread does the
+//! writing. An event is acknowledged once its line has been written and flushed. After the pipe is
+//! closed, nothing is acknowledged.
 //!
 //! `line` formats an event as JSON, and `summary` formats it for a terminal.
 
@@ -46,12 +48,14 @@ pub struct StdoutSink {
 struct LineBatch {
     text: Vec<u8>,
     deliveries: Vec<DeliveryId>,
-    /// Whether `enqueue` refused an event after these lines, because too much output was waiting. The relay then sends nothing
-    /// until the writer takes this batch and sends [`Report::Room`].
+    /// Whether `enqueue` refused an event after these lines, because too much output was waiting.
+    /// The relay then sends nothing until the writer takes this batch and sends
+    /// [`Report::Room`].
     must_report_room: bool,
 }
 
-/// Starts the sink on standard output. It writes summaries if that is a terminal, and JSON otherwise.
+/// Starts the sink on standard output. It writes summaries if that is a terminal, and JSON
+/// otherwise.
 pub fn start(mailbox: Mailbox) -> io::Result<StdoutSink> {
     let output = io::stdout();
     let is_terminal = output.is_terminal();
@@ -119,8 +123,8 @@ impl SinkClient for StdoutSink {
         self.to_writer.send(lines).ok();
     }
 
-    /// Waits for at most `grace` until the accepted events are written. If nobody reads the pipe, the writer thread stays
-    /// blocked until the process exits.
+    /// Waits for at most `grace` until the accepted events are written. If nobody reads the pipe,
+    /// the writer thread stays blocked until the process exits.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.end_batch();
@@ -154,7 +158,8 @@ impl LineBatch {
     }
 }
 
-/// Runs the writer thread: writes and acknowledges batches until the sink is dropped or `output` fails.
+/// Runs the writer thread: writes and acknowledges batches until the sink is dropped or `output`
+/// fails.
 fn write_lines(
     batches: &Receiver<LineBatch>,
     waiting_bytes: &AtomicUsize,

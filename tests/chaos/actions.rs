@@ -1,4 +1,5 @@
-//! Lists the actions from which the chaos test draws each step: faults, application writes and operator commands.
+//! Lists the actions from which the chaos test draws each step: faults, application writes and
+//! operator commands.
 //!
 //! A *walk* is one seeded run of random actions. The actions are grouped by module:
 //!
@@ -55,11 +56,13 @@ mod writes;
 use crate::walk::Walk;
 use crate::{Result, leaks};
 
-/// Performs an action on the relay with the given index, and returns whether the action was possible.
+/// Performs an action on the relay with the given index, and returns whether the action was
+/// possible.
 type ActionFn = fn(&mut Walk, usize) -> Result<bool>;
 
 pub struct Action {
-    /// The module that defines the action. The environment variable `CHAOS_FAULTS` selects actions by group or by name.
+    /// The module that defines the action. The environment variable `CHAOS_FAULTS` selects actions
+    /// by group or by name.
     pub group: &'static str,
     pub name: &'static str,
     /// How often the action is drawn, relative to the others.
@@ -68,8 +71,9 @@ pub struct Action {
 }
 
 impl Action {
-    /// Returns whether the action may run while the relays use the binary of an earlier release, as they do in walks that test
-    /// upgrades. The other actions trigger known bugs of those releases, which lose or reorder events.
+    /// Returns whether the action may run while the relays use the binary of an earlier release, as
+    /// they do in walks that test upgrades. The other actions trigger known bugs of those
+    /// releases, which lose or reorder events.
     pub fn suits_old_binary(&self) -> bool {
         ["processes", "writes", "releases"].contains(&self.group)
             || ["unrouted", "retry", "rolling_restart", "standby", "clean"].contains(&self.name)

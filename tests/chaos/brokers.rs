@@ -1,7 +1,9 @@
-//! Creates the topic, queue, webhook or stream that receives a chaos walk's events, and reads it independently of the
-//! relay. Relays reach it through a proxy, so that the walk can inject network faults.
+//! Creates the topic, queue, webhook or stream that receives a chaos walk's events, and reads it
+//! independently of the relay. Relays reach it through a proxy, so that the walk can inject network
+//! faults.
 //!
-//! A *walk* is one seeded run of random actions. It is synchronous code, so it calls `wait` to block on a future, with a timeout.
+//! A *walk* is one seeded run of random actions. It is synchronous code, so it calls `wait` to
+//! block on a future, with a timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +56,8 @@ impl Broker {
 
 /// A message that a destination has received. Header names are in lowercase.
 pub struct Record {
-    /// The key of a Kafka record, which is empty if it is null. It is `None` for the other destinations.
+    /// The key of a Kafka record, which is empty if it is null. It is `None` for the other
+    /// destinations.
     pub key: Option<String>,
     pub headers: BTreeMap<String, String>,
     pub payload: Vec<u8>,
@@ -150,7 +153,8 @@ impl Destination {
     }
 
     fn start_webhook(name: String) -> Self {
-        // The webhook is behind nginx. This directive removes nginx's limit on the size of a request.
+        // The webhook is behind nginx. This directive removes nginx's limit on the size of a
+        // request.
         let nginx_directives = "client_max_body_size 0;";
         let server = RUNTIME.block_on(WebhookServer::start(nginx_directives));
         let proxy = RUNTIME.block_on(Proxy::start(server.nginx.port));
@@ -166,7 +170,8 @@ impl Destination {
     }
 
     fn create_nats_stream(name: String) -> Self {
-        // This line is added to the server's configuration file. `streams` is a client for its JetStream API.
+        // This line is added to the server's configuration file. `streams` is a client for its
+        // JetStream API.
         let server = NatsServer::start("max_payload: 8MB");
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });
@@ -207,14 +212,16 @@ impl Destination {
         if let Reader::Http { server, .. } = &self.reader { Some(server) } else { None }
     }
 
-    /// Returns the records since the previous call. With `to_end`, it waits for all that the broker has acknowledged.
+    /// Returns the records since the previous call. With `to_end`, it waits for all that the broker
+    /// has acknowledged.
     pub fn read(&mut self, to_end: bool) -> Result<Vec<Record>> {
         let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();
         let mut records = Vec::new();
         match &mut self.reader {
             Reader::Kafka { consumer, next } => {
                 let end = if to_end { sum_of_end_offsets(consumer, &self.name)? } else { 0 };
-                // Block until the end is reached. After that, take only what the client has already fetched.
+                // Block until the end is reached. After that, take only what the client has already
+                // fetched.
                 while let Some(message) =
                     consumer.poll(if *next < end { KAFKA_READ_TIMEOUT } else { Duration::ZERO })
                 {
@@ -313,7 +320,8 @@ fn kafka_admin_client() -> Result<AdminClient<DefaultClientContext>> {
     Ok(kafka_client_config()?.create()?)
 }
 
-/// Returns the sum of the partitions' high watermarks. It retries, because a new topic has no leader at first.
+/// Returns the sum of the partitions' high watermarks. It retries, because a new topic has no
+/// leader at first.
 fn sum_of_end_offsets(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
     let started = Instant::now();
     loop {

@@ -1,11 +1,12 @@
-//! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an earlier release of
-//! pgoutbox (the option `old_binary`), the newer settings are left out.
+//! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an
+//! earlier release of pgoutbox (the option `old_binary`), the newer settings are left out.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. A *tenant* is a table
-//! that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 //!
-//! The walk writes some events that the configuration cannot deliver, because they are too large, have no route or violate a schema. It
-//! later increments the configuration's *generation*, which relaxes the size limit, the route and the schema enough for those events.
+//! The walk writes some events that the configuration cannot deliver, because they are too large,
+//! have no route or violate a schema. It later increments the configuration's *generation*, which
+//! relaxes the size limit, the route and the schema enough for those events.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,12 @@ use crate::table::StatusColumn;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Returns the configuration for new instances of the relay `index`, without the HTTP address and the shard index.
+    /// Returns the configuration for new instances of the relay `index`, without the HTTP address
+    /// and the shard index.
     pub fn config(&self, index: usize) -> Value {
         let Relay { polls, has_only_polled, .. } = self.relays[index];
-        // A relay that has or had a slot needs a replication connection, which cannot go through the pooler.
+        // A relay that has or had a slot needs a replication connection, which cannot go through
+        // the pooler.
         let port = match &self.pooler {
             Some(pooler) if polls && has_only_polled => pooler.port,
             _ => self.postgres_proxy.port(),
@@ -50,8 +53,8 @@ impl Walk<'_> {
         }
         if self.options.old_binary.is_none() {
             source["wal_budget"] = json!("1MiB");
-            // With `scenario.messages`, the walk also writes events as logical messages. They have no row, so a backfill could not
-            // recover them after the loss of the slot.
+            // With `scenario.messages`, the walk also writes events as logical messages. They have
+            // no row, so a backfill could not recover them after the loss of the slot.
             source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
         }
         if relay.polls {
@@ -69,8 +72,9 @@ impl Walk<'_> {
             sinks[relay.sink_name(unused)] = self.destinations[unused].sink.clone();
         }
 
-        // An ordinary event has the type `event-<number>`. An event that must have no route in generation `n` has the type
-        // `new<n>-<number>`. The route matches the ordinary events, and the unrouted events of all earlier generations.
+        // An ordinary event has the type `event-<number>`. An event that must have no route in
+        // generation `n` has the type `new<n>-<number>`. The route matches the ordinary
+        // events, and the unrouted events of all earlier generations.
         let types = (0..self.generation).fold("event".to_owned(), |all, n| format!("{all}|new{n}"));
         let mut route = destination.route.clone();
         route["sink"] = json!(relay.sink_name(relay.sink));
@@ -80,20 +84,23 @@ impl Walk<'_> {
         if self.options.old_binary.is_none() {
             route["headers"]["aggregate"] = json!("${aggregate_id}");
         }
-        // Half of the configurations use a header converter. It leaves these records unchanged, but makes the relay look up how the
-        // table's columns are declared, so that this code also runs under faults.
+        // Half of the configurations use a header converter. It leaves these records unchanged, but
+        // makes the relay look up how the table's columns are declared, so that this code
+        // also runs under faults.
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
-        // The column `record_time` gives some Kafka records a timestamp that is hours old. Earlier releases can lose such records.
+        // The column `record_time` gives some Kafka records a timestamp that is hours old. Earlier
+        // releases can lose such records.
         let is_kafka = matches!(self.scenario.sinks[relay.sink], Broker::Kafka);
         if is_kafka && self.options.old_binary.is_none() {
             route["timestamp"] = json!({"column": "record_time"});
         }
 
         let mut alert_rules = Vec::new();
-        // Spans and alerts are enabled so that the walk can search them for leaked payloads. These settings are used only in walks
-        // without an earlier release, which is exactly when `has_schedule` is true.
+        // Spans and alerts are enabled so that the walk can search them for leaked payloads. These
+        // settings are used only in walks without an earlier release, which is exactly when
+        // `has_schedule` is true.
         if self.has_schedule() {
             // A logical message has no such column.
             route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});
@@ -115,8 +122,8 @@ impl Walk<'_> {
         config
     }
 
-    /// Returns a list of `route` and two variants of it: one validates events against a JSON Schema, and one encodes
-    /// them with the registry's Avro schema.
+    /// Returns a list of `route` and two variants of it: one validates events against a JSON
+    /// Schema, and one encodes them with the registry's Avro schema.
     fn with_schema_routes(&self, route: Value) -> Value {
         if self.options.old_binary.is_some() {
             return json!([route]);
@@ -125,8 +132,9 @@ impl Walk<'_> {
         let mut checked = route.clone();
         let file = self.log_dir.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
-            // The payload of a `checked` event is an array that begins with the generation in which it was written. The schema accepts
-            // only the events of earlier generations.
+            // The payload of a `checked` event is an array that begins with the generation in which
+            // it was written. The schema accepts only the events of earlier
+            // generations.
             let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
             std::fs::write(&file, schema.to_string()).expect("the log directory is writable");
         }
@@ -164,14 +172,16 @@ impl Walk<'_> {
             if self.scenario.retention {
                 config["retention"] = json!({"keep": "1m"});
             }
-            // A time column other than `created_at` can be configured only under `retention`. If this walk must not delete rows, they
-            // are kept for an hour, which is longer than it runs.
+            // A time column other than `created_at` can be configured only under `retention`. If
+            // this walk must not delete rows, they are kept for an hour, which is
+            // longer than it runs.
             if table.shape.time_column != "created_at" {
                 let keep = if self.scenario.retention { "1m" } else { "1h" };
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});
             }
             if table.index == 0 && self.has_schedule() {
-                // Without `allow_published`, `init` would refuse a schedule table that another publication `FOR ALL TABLES` includes.
+                // Without `allow_published`, `init` would refuse a schedule table that another
+                // publication `FOR ALL TABLES` includes.
                 config["schedule"] = json!({"table": "scheduled_events", "allow_published": true});
             }
             configs.insert(name, config);

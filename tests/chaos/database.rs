@@ -7,7 +7,8 @@ use rand::rngs::StdRng;
 
 use crate::Result;
 
-/// These timeouts are short enough to expire during a walk's faults, unless the relay overrides them.
+/// These timeouts are short enough to expire during a walk's faults, unless the relay overrides
+/// them.
 const TIMEOUTS: [(&str, &str); 4] = [
     ("statement_timeout", "1s"),
     ("lock_timeout", "100ms"),
@@ -25,7 +26,8 @@ pub struct Database {
     pub pooler: bool,
     /// Whether relays without shards get an existing `FOR ALL TABLES` publication.
     pub all_tables: bool,
-    /// Whether sequences have a `CACHE`, so that their values do not follow insertion order across SQL sessions.
+    /// Whether sequences have a `CACHE`, so that their values do not follow insertion order across
+    /// SQL sessions.
     pub sequence_cache: bool,
 }
 
@@ -69,7 +71,8 @@ impl Database {
         Ok(this)
     }
 
-    /// Returns the SQL that prepares a new cluster. It must also run before a restore, because a dump contains none of it.
+    /// Returns the SQL that prepares a new cluster. It must also run before a restore, because a
+    /// dump contains none of it.
     pub fn setup_sql(&self) -> String {
         let mut sql = "CREATE ROLE relay LOGIN REPLICATION \
                        IN ROLE pg_read_all_data, pg_write_all_data, pg_monitor;"

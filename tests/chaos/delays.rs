@@ -1,15 +1,17 @@
-//! Decides whether a frozen process or a stalled network link in the chaos test explains why a record has arrived after
-//! a later event of its key.
+//! Decides whether a frozen process or a stalled network link in the chaos test explains why a
+//! record has arrived after a later event of its key.
 //!
-//! The guarantee that a key ends on its newest event has an exception for a request that was already in flight. The
-//! harness cannot see which requests are in flight, so it judges by who sent a record, when its event was written, and
-//! what has arrived since the fault began. Events and processes are numbered in the order of their creation.
+//! The guarantee that a key ends on its newest event has an exception for a request that was
+//! already in flight. The harness cannot see which requests are in flight, so it judges by who sent
+//! a record, when its event was written, and what has arrived since the fault began. Events and
+//! processes are numbered in the order of their creation.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long after the end of a fault its requests may still arrive. This is generous, because the machine may be busy.
+/// How long after the end of a fault its requests may still arrive. This is generous, because the
+/// machine may be busy.
 pub const MAX_LATENESS: Duration = Duration::from_secs(10);
 
 /// A record that the harness has read from a sink.
@@ -22,24 +24,27 @@ pub struct Arrival {
     pub key: String,
     /// The event's number.
     pub event: usize,
-    /// The number of the process that sent it, from a header. It is always 0 for webhooks, NATS and SQS, because they deduplicate only if
-    /// all processes send the same headers.
+    /// The number of the process that sent it, from a header. It is always 0 for webhooks, NATS
+    /// and SQS, because they deduplicate only if all processes send the same headers.
     pub process: usize,
 }
 
 /// A fault that can hold up a request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum DelayCause {
-    /// The process is suspended. When it resumes, it sends the events that it had read, even if another process has taken over.
+    /// The process is suspended. When it resumes, it sends the events that it had read, even if
+    /// another process has taken over.
     Freeze { process: usize },
-    /// The link to PostgreSQL is stalled. When it resumes, a process first receives old events, and only then learns that another
-    /// process has taken over.
+    /// The link to PostgreSQL is stalled. When it resumes, a process first receives old events, and
+    /// only then learns that another process has taken over.
     DatabaseStall,
-    /// The link is stalled or slow, so a request on one connection can arrive after its retry on another.
+    /// The link is stalled or slow, so a request on one connection can arrive after its retry on
+    /// another.
     SinkStall { sink: usize },
 }
 
-/// The state of the test when a fault ended. The fault cannot have held up a later event, or a request of a later process.
+/// The state of the test when a fault ended. The fault cannot have held up a later event, or a
+/// request of a later process.
 #[derive(Clone, Copy)]
 pub struct FaultEnd {
     pub time: Instant,
@@ -63,7 +68,8 @@ struct Delay {
 pub struct Delays(Vec<Delay>);
 
 impl DelayCause {
-    /// Returns the label under which the test's final report counts the late records that this fault explains.
+    /// Returns the label under which the test's final report counts the late records that this
+    /// fault explains.
     pub fn describe(self) -> &'static str {
         match self {
             Self::Freeze { .. } => "in flight in a frozen process that was superseded",
@@ -93,7 +99,8 @@ impl Delay {
             }
             DelayCause::DatabaseStall => later_events.any(is_from_other_process),
             DelayCause::SinkStall { sink } => {
-                // The same event must have arrived before, as the retry, and a later event after that.
+                // The same event must have arrived before, as the retry, and a later event after
+                // that.
                 let mut since_retry = same_key.skip_while(|received| received.event != late.event);
                 late.sink == sink && since_retry.any(|received| received.event > late.event)
             }
@@ -118,7 +125,8 @@ impl Delays {
         }
     }
 
-    /// Records an arrival. Returns the fault that explains why it follows a later event of its key, if there is one.
+    /// Records an arrival. Returns the fault that explains why it follows a later event of its key,
+    /// if there is one.
     pub fn record(&mut self, arrival: &Arrival) -> Option<DelayCause> {
         let cause = self.0.iter().find(|delay| delay.explains(arrival)).map(|delay| delay.cause);
         for delay in &mut self.0 {

@@ -1,9 +1,11 @@
 //! Tracks the faults that last for several steps of a chaos walk, and ends them when they are due.
 //!
-//! A *link* is the proxy between the relays and a server. Links 0 and 1 lead to the sinks with those indexes.
+//! A *link* is the proxy between the relays and a server. Links 0 and 1 lead to the sinks with
+//! those indexes.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index.
-//! Its `delays` record when a fault could hold up a request, which can explain a delivery that is out of order.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. Its `delays` record when a fault could hold up a request, which can explain a delivery
+//! that is out of order.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -24,13 +26,16 @@ const MAX_REPAIR_ATTEMPTS: usize = 200;
 
 /// An active fault, with what is needed to end it.
 pub enum Fault {
-    /// An open transaction has written `events`. It ends with COMMIT if `commits` is set, and otherwise with ROLLBACK.
+    /// An open transaction has written `events`. It ends with COMMIT if `commits` is set, and
+    /// otherwise with ROLLBACK.
     Transaction { session: SqlSession, events: Vec<usize>, commits: bool },
     /// An SQL session holds an exclusive lock on an outbox table.
     TableLock { session: SqlSession, table: usize },
-    /// A column has another name than in the configuration. The application writes to it under that name.
+    /// A column has another name than in the configuration. The application writes to it under that
+    /// name.
     RenamedColumn { table: usize, column: EventColumn },
-    /// An instance of the relay is suspended with SIGSTOP. `process` is its number among all processes that the walk has started.
+    /// An instance of the relay is suspended with SIGSTOP. `process` is its number among all
+    /// processes that the walk has started.
     Frozen { relay: usize, process: usize },
     /// The relay's stopped instances stay down. Without this fault, the walk restarts them.
     Down { relay: usize },
@@ -66,13 +71,15 @@ impl Fault {
 }
 
 impl Walk<'_> {
-    /// Records a fault that the caller injects, and schedules its end for one to four steps from now.
+    /// Records a fault that the caller injects, and schedules its end for one to four steps from
+    /// now.
     pub fn keep_fault_active(&mut self, fault: Fault) {
         if let Some(cause) = fault.delay_cause() {
             self.delays.begin(cause);
         }
         if fault.fails_requests() {
-            // The fault can fail the requests of a running resend, so tell the walk's checks to accept the keys that it leaves incomplete.
+            // The fault can fail the requests of a running resend, so tell the walk's checks to
+            // accept the keys that it leaves incomplete.
             self.record_resend_disturbance(&Disturbance::SinkFailure);
         }
         let end_step = self.step + self.rng.random_range(1..=4);
@@ -94,12 +101,14 @@ impl Walk<'_> {
         self.has_fault(|fault| matches!(fault, Fault::TableLock { table, .. } if *table == index))
     }
 
-    /// Returns the proxy of a link. `destinations` has one entry per sink, so it has none for [`POSTGRES_LINK`].
+    /// Returns the proxy of a link. `destinations` has one entry per sink, so it has none for
+    /// [`POSTGRES_LINK`].
     pub fn link_proxy(&self, link: usize) -> &Proxy {
         self.destinations.get(link).map_or(&self.postgres_proxy, |destination| &destination.proxy)
     }
 
-    /// Ends the faults that are due by `step`. A fault stays active if its repair runs into a lock timeout.
+    /// Ends the faults that are due by `step`. A fault stays active if its repair runs into a lock
+    /// timeout.
     pub fn end_faults_due_by(&mut self, step: u64) -> Result {
         for (until, fault) in std::mem::take(&mut self.faults) {
             if until > step || !self.end_fault(&fault)? {
@@ -111,7 +120,8 @@ impl Walk<'_> {
 
     pub fn end_all_faults(&mut self) -> Result {
         for _ in 0..MAX_REPAIR_ATTEMPTS {
-            // Every fault is due by this step. Once none is left, the remaining attempts do nothing.
+            // Every fault is due by this step. Once none is left, the remaining attempts do
+            // nothing.
             self.end_faults_due_by(u64::MAX)?;
         }
         if self.faults.is_empty() {
@@ -124,7 +134,8 @@ impl Walk<'_> {
     /// Undoes a fault. Returns false if a lock prevented that.
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
         if let Some(cause) = fault.delay_cause() {
-            // Record how many events and processes exist now. The fault cannot explain a late delivery that involves a newer one.
+            // Record how many events and processes exist now. The fault cannot explain a late
+            // delivery that involves a newer one.
             let end = FaultEnd {
                 time: Instant::now(),
                 events: self.events.len(),
@@ -167,7 +178,8 @@ impl Walk<'_> {
                 self.log_detail(format!("repair sink {sink}"));
             }
             Fault::Paused { relay } => self.end_pause(*relay)?,
-            // An error means that a fix or a command has already repaired or dropped the publication.
+            // An error means that a fix or a command has already repaired or dropped the
+            // publication.
             Fault::Publication { repair } => {
                 return Ok(self.execute_unless_locked(repair).unwrap_or(true));
             }

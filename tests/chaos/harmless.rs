@@ -1,7 +1,9 @@
-//! Checks that a chaos action is *harmless*: afterwards the relays need no operator, and do not redeliver most of a table.
+//! Checks that a chaos action is *harmless*: afterwards the relays need no operator, and do not
+//! redeliver most of a table.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. At a *settle
-//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. At a *settle point*, all faults end, the current configuration is deployed, and every
+//! event must be delivered or skipped.
 
 use tokio::time::Instant;
 
@@ -12,26 +14,28 @@ use crate::oracle::RelayAndEvent;
 use crate::relay::Instance;
 use crate::walk::Walk;
 
-/// How many rows are written before the action, so that the table has something that could be redelivered.
+/// How many rows are written before the action, so that the table has something that could be
+/// redelivered.
 const HISTORY_ROWS: usize = 12;
 
 /// Fewer duplicates than this are never a mass redelivery.
 const MIN_MASS_REDELIVERY_EVENTS: usize = 5;
 
-/// How long the relays are observed after an action, at least. This exceeds `monitor.interval`, so that each relay has
-/// checked the catalog and stored its progress.
+/// How long the relays are observed after an action, at least. This exceeds `monitor.interval`, so
+/// that each relay has checked the catalog and stored its progress.
 const MIN_OBSERVATION_MS: u128 = 1200;
 
 impl Walk<'_> {
-    /// Runs `action` from a settle point, so that no fault can explain what follows. The relays must then deliver new
-    /// events without any fix or restart, and must not redeliver most of `table`.
-    /// Like `action`, this returns whether the action was possible.
+    /// Runs `action` from a settle point, so that no fault can explain what follows. The relays
+    /// must then deliver new events without any fix or restart, and must not redeliver most of
+    /// `table`. Like `action`, this returns whether the action was possible.
     pub fn run_harmless_action(
         &mut self,
         table: usize,
         action: impl FnOnce(&mut Self) -> Result<bool>,
     ) -> Result<bool> {
-        // This is the name of the action that the walk is running, for the log and for error messages.
+        // This is the name of the action that the walk is running, for the log and for error
+        // messages.
         let name = self.action;
         self.end_all_faults()?;
         self.write_to(Some(table), Kind::Plain, HISTORY_ROWS)?;
@@ -55,7 +59,8 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Returns the number of deliveries so far, without resends, for each of these events and each live relay.
+    /// Returns the number of deliveries so far, without resends, for each of these events and each
+    /// live relay.
     pub fn delivery_counts(
         &self,
         events: impl IntoIterator<Item = usize>,
@@ -72,8 +77,9 @@ impl Walk<'_> {
         counts
     }
 
-    /// Fails if a relay has redelivered more than half of its events in `allowed`. That list says how often each relay may have
-    /// delivered each event, and usually comes from [`Self::delivery_counts`] before the action.
+    /// Fails if a relay has redelivered more than half of its events in `allowed`. That list says
+    /// how often each relay may have delivered each event, and usually comes from
+    /// [`Self::delivery_counts`] before the action.
     pub fn check_no_mass_redelivery(
         &self,
         action: &str,
@@ -99,26 +105,31 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Counts the deliveries without resends. Returns `None` if the relay never had to deliver the event.
+    /// Counts the deliveries without resends. Returns `None` if the relay never had to deliver the
+    /// event.
     fn delivery_count(&self, (relay, number): RelayAndEvent) -> Option<usize> {
-        // An obligation is the walk's record of one relay's deliveries of the event. `delivered_to_sinks` has an entry for each of them.
+        // An obligation is the walk's record of one relay's deliveries of the event.
+        // `delivered_to_sinks` has an entry for each of them.
         let obligation = self.events[number].obligations.get(&relay)?;
         Some(obligation.delivered_to_sinks.len() - obligation.resends)
     }
 
-    /// Waits up to 3 s until the relays have stored that the existing rows are processed. Until then they may redeliver them.
+    /// Waits up to 3 s until the relays have stored that the existing rows are processed. Until
+    /// then they may redeliver them.
     pub fn await_stored_progress(&mut self) -> Result {
         let xid = self.sql.value("SELECT pg_current_xact_id()")?;
         let slots: Vec<_> = self.live_relays().into_iter().flat_map(|it| self.slots(it)).collect();
-        // This selects the slots whose stored snapshot of processed transactions has not passed `xid`.
+        // This selects the slots whose stored snapshot of processed transactions has not passed
+        // `xid`.
         let lagging_slots_sql = format!(
             "SELECT slot FROM pgoutbox.relay WHERE slot = ANY ('{{{}}}') \
              AND pg_snapshot_xmin(published_to) <= '{xid}'",
             slots.join(",")
         );
 
-        // Check 40 times, 75 ms apart. `write` commits a few random events now and then, because an idle relay stores no progress.
-        // A timeout is no error: a relay that polls by a status column records its progress in the rows, so its snapshot need not advance.
+        // Check 40 times, 75 ms apart. `write` commits a few random events now and then, because an
+        // idle relay stores no progress. A timeout is no error: a relay that polls by a
+        // status column records its progress in the rows, so its snapshot need not advance.
         for round in 0..40 {
             if round % 10 == 0 {
                 self.write()?;
@@ -131,7 +142,8 @@ impl Walk<'_> {
         self.read_all_deliveries()
     }
 
-    /// Waits until all events are delivered, without applying fixes. Fails if an instance halts or exits.
+    /// Waits until all events are delivered, without applying fixes. Fails if an instance halts or
+    /// exits.
     pub fn await_delivery_without_operator(&mut self, action: &str) -> Result {
         let started = Instant::now();
         loop {
@@ -143,7 +155,8 @@ impl Walk<'_> {
                         || instance.status().is_some_and(|status| status["state"] == "halted")
                 };
                 if self.relays[relay].instances.iter_mut().any(is_halted) {
-                    // Restarting an instance that has exited saves its last output, which `reported_problems` then includes.
+                    // Restarting an instance that has exited saves its last output, which
+                    // `reported_problems` then includes.
                     self.start_missing_instances(relay)?;
                     let complaints = self.reported_problems(relay);
                     return Err(format!(

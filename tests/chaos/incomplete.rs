@@ -1,7 +1,8 @@
 //! Judges the entries in a relay's list of incomplete keys, for the chaos test.
 //!
-//! An entry is *justified* if the walk has disturbed its resend in a way that matches the entry's cause. An entry
-//! *excuses* a resent record if it allows the key to end on that record instead of its newest event.
+//! An entry is *justified* if the walk has disturbed its resend in a way that matches the entry's
+//! cause. An entry *excuses* a resent record if it allows the key to end on that record instead of
+//! its newest event.
 //!
 //! A *walk* is one seeded run of random actions.
 
@@ -45,7 +46,8 @@ pub struct ResentRecord<'a> {
 pub enum Disturbance {
     Cancellation,
     RouteChange,
-    /// A table is renamed or replaced, gets an order column, or is missing from an instance's configuration.
+    /// A table is renamed or replaced, gets an order column, or is missing from an instance's
+    /// configuration.
     TableChange,
     /// Requests fail or time out.
     SinkFailure,
@@ -64,10 +66,12 @@ pub enum Disturbance {
 pub struct IncompleteList {
     /// The entries at the previous check. All of them are justified.
     entries: Vec<Entry>,
-    /// The request time and table index of each resend that has listed a whole table as incomplete. `entries` is not enough for this,
-    /// because the relay replaces a table's entry when a later resend lists the same table.
+    /// The request time and table index of each resend that has listed a whole table as
+    /// incomplete. `entries` is not enough for this, because the relay replaces a table's
+    /// entry when a later resend lists the same table.
     abandoned_tables: BTreeSet<(OffsetDateTime, usize)>,
-    /// The disturbances that may have been in effect at some time since the previous call of `sample`.
+    /// The disturbances that may have been in effect at some time since the previous call of
+    /// `sample`.
     recent: BTreeSet<Disturbance>,
     /// The latest time at which each disturbance may have been in effect.
     last_in_effect: BTreeMap<Disturbance, OffsetDateTime>,
@@ -82,8 +86,9 @@ impl Subject {
 }
 
 impl Entry {
-    /// Returns the disturbances of which any one justifies the entry. Nothing justifies the cause `too_many_keys`, because no walk has
-    /// enough keys to reach the relay's limit for the list.
+    /// Returns the disturbances of which any one justifies the entry. Nothing justifies the cause
+    /// `too_many_keys`, because no walk has enough keys to reach the relay's limit for the
+    /// list.
     fn possible_reasons(&self) -> Vec<Disturbance> {
         use Disturbance::{
             Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
@@ -109,7 +114,8 @@ impl IncompleteList {
         self.recent.insert(disturbance);
     }
 
-    /// Records the disturbances that are in effect now. They count as lasting until the next sample.
+    /// Records the disturbances that are in effect now. They count as lasting until the next
+    /// sample.
     pub fn sample(&mut self, current: BTreeSet<Disturbance>, now: OffsetDateTime) {
         for disturbance in self.recent.union(&current) {
             self.last_in_effect.insert(disturbance.clone(), now);
@@ -117,8 +123,8 @@ impl IncompleteList {
         self.recent = current;
     }
 
-    /// Checks the entries that the relay has stored, and remembers them for the next check. Returns how many are new, or the first
-    /// unjustified entry as the error.
+    /// Checks the entries that the relay has stored, and remembers them for the next check. Returns
+    /// how many are new, or the first unjustified entry as the error.
     pub fn update(&mut self, entries: Vec<Entry>) -> Result<usize, Entry> {
         let mut new_entries = 0;
         for entry in entries.iter().filter(|entry| !self.is_known(entry)) {
@@ -137,8 +143,9 @@ impl IncompleteList {
         Ok(new_entries)
     }
 
-    /// Returns whether the previous check has accepted this entry. For a key, the time may differ: a later resend that
-    /// cannot complete a listed key may keep the entry's cause, and replace only its time.
+    /// Returns whether the previous check has accepted this entry. For a key, the time may differ:
+    /// a later resend that cannot complete a listed key may keep the entry's cause, and replace
+    /// only its time.
     fn is_known(&self, entry: &Entry) -> bool {
         self.entries.iter().any(|known| {
             known.subject == entry.subject
@@ -154,8 +161,9 @@ impl IncompleteList {
         entry.possible_reasons().iter().any(has_affected_resend)
     }
 
-    /// Returns the subject of an entry that excuses this record. The subject must also be in `status`, the list that the relay's status
-    /// shows to operators. An entry for a whole table excuses the record only if the record's own resend has listed that table.
+    /// Returns the subject of an entry that excuses this record. The subject must also be in
+    /// `status`, the list that the relay's status shows to operators. An entry for a whole
+    /// table excuses the record only if the record's own resend has listed that table.
     pub fn find_excusing_subject(
         &self,
         record: &ResentRecord,

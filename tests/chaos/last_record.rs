@@ -1,10 +1,12 @@
-//! Checks at each settle point of a chaos walk that every key has ended on its newest event, unless a documented
-//! exception exempts it. The walk's webhooks, NATS streams and SQS FIFO queues deduplicate; Kafka and RabbitMQ do not.
+//! Checks at each settle point of a chaos walk that every key has ended on its newest event, unless
+//! a documented exception exempts it. The walk's webhooks, NATS streams and SQS FIFO queues
+//! deduplicate; Kafka and RabbitMQ do not.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
-//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
-//! configuration is deployed, and every event must be delivered or skipped.
-//! An event's *obligation* records, for one relay, the sinks that have received it and its exemptions from the checks.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. The *ledger* is the walk's own list of the events that it has written. At a *settle
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered
+//! or skipped. An event's *obligation* records, for one relay, the sinks that have received it and
+//! its exemptions from the checks.
 
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -44,12 +46,14 @@ struct StaleKey {
 }
 
 impl Walk<'_> {
-    /// Fails if a key ends on an old event without an exemption. It waits first, because a relay may still be repeating events.
+    /// Fails if a key ends on an old event without an exemption. It waits first, because a relay
+    /// may still be repeating events.
     pub fn check_last_records(&mut self) -> Result {
         self.await_resends()?;
         let deadline = Instant::now() + self.options.timeout;
         let exempt_keys = loop {
-            // This fails if a relay lists a key or a table as incomplete although no fault has disturbed its resend.
+            // This fails if a relay lists a key or a table as incomplete although no fault has
+            // disturbed its resend.
             self.check_incomplete_lists()?;
             let stale_keys = self.stale_keys()?;
             let Some(stale) = stale_keys.iter().find(|key| key.exemption.is_none()) else {
@@ -59,7 +63,8 @@ impl Walk<'_> {
                 let events = [(stale.relay, stale.last), (stale.relay, stale.newest)];
                 return self.fail_if_any("rewound: a key ends on an old event", &events);
             }
-            // Act as an operator: restart missing instances, apply the printed fixes and retry parked events.
+            // Act as an operator: restart missing instances, apply the printed fixes and retry
+            // parked events.
             self.repair_relay(stale.relay)?;
             pause_ms(500);
             self.read_all_deliveries()?;
@@ -88,7 +93,8 @@ impl Walk<'_> {
         Ok(stale_keys)
     }
 
-    /// Returns why a key may end on `record` although the sink has received `newest`, or `None` if it may not.
+    /// Returns why a key may end on `record` although the sink has received `newest`, or `None` if
+    /// it may not.
     fn exemption(
         &self,
         &(relay, sink, _): &KeyAtSink,
@@ -106,10 +112,12 @@ impl Walk<'_> {
             return Ok(exemption);
         }
 
-        // An event without a table is a logical message. After an old duplicate, only the slot can send the newest message again, because
-        // there is no row to backfill. So the key is exempt unless the relay has streamed from its slot without interruption.
+        // An event without a table is a logical message. After an old duplicate, only the slot can
+        // send the newest message again, because there is no row to backfill. So the key is
+        // exempt unless the relay has streamed from its slot without interruption.
         let Some(table) = newest.source else {
-            // `exposure_of_all_sources` is set if an action since the last settle point may have caused a gap or a backfill of all tables.
+            // `exposure_of_all_sources` is set if an action since the last settle point may have
+            // caused a gap or a backfill of all tables.
             let streams_without_gap =
                 self.relays[relay].exposure_of_all_sources.is_none() && !self.relays[relay].polls;
             return Ok(
@@ -121,8 +129,9 @@ impl Walk<'_> {
             return Ok(Some("the newest row was deleted"));
         }
 
-        // A resend may leave a key on an old event if the relay reports it as incomplete. The *subject* of such a report is
-        // either one key or a whole table. The report must cover this record, and operators must be able to see it in the relay's status.
+        // A resend may leave a key on an old event if the relay reports it as incomplete. The
+        // *subject* of such a report is either one key or a whole table. The report must
+        // cover this record, and operators must be able to see it in the relay's status.
         let Some(asked_at) = record.resent_at else { return Ok(None) };
         let destination = &self.destinations[sink].name_in_status();
         let resent = ResentRecord { table, key: &last.key, destination, asked_at };
@@ -146,8 +155,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Exempts a key whose last record is a duplicate of an event from before its table was renamed. A deduplication ID includes the
-    /// table's name, so the receiver takes that duplicate for a new event. It still discards the duplicates of the events from after the
+    /// Exempts a key whose last record is a duplicate of an event from before its table was
+    /// renamed. A deduplication ID includes the table's name, so the receiver takes that
+    /// duplicate for a new event. It still discards the duplicates of the events from after the
     /// rename, which leaves the key on the old event.
     fn exemption_of_renamed_table(
         &self,
@@ -157,7 +167,8 @@ impl Walk<'_> {
     ) -> Option<&'static str> {
         let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last = &self.events[record.event];
-        // Events are numbered from 0, and `events_before_rename` is how many the walk had written when it renamed the table.
+        // Events are numbered from 0, and `events_before_rename` is how many the walk had written
+        // when it renamed the table.
         let predates_rename = last.number < self.tables[last.source?].events_before_rename;
         let deliveries =
             last.obligations.get(&relay)?.delivered_to_sinks.iter().filter(|&&other| other == sink);
@@ -179,8 +190,9 @@ impl Walk<'_> {
             return Some("the rest of the key went to another sink");
         }
 
-        // Suppose that the relay repeats both events after the route has moved. A receiver that deduplicates accepts `last` if that
-        // first went to the other sink, but discards `newest`, which it already has.
+        // Suppose that the relay repeats both events after the route has moved. A receiver that
+        // deduplicates accepts `last` if that first went to the other sink, but discards
+        // `newest`, which it already has.
         let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last_obligation = last.obligations.get(&relay)?;
         let first_went_to_other_sink = last_obligation.resends == 0
@@ -203,7 +215,8 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     {
         return Some(reason);
     }
-    // A read from the table orders rows by their serial column. A sequence with a `CACHE` does not follow the insertion order.
+    // A read from the table orders rows by their serial column. A sequence with a `CACHE` does not
+    // follow the insertion order.
     let is_ordered = |event: &Event| event.has_sequence && !event.has_cached_sequence;
     if newest.source.is_some() && !(is_ordered(last) && is_ordered(newest)) {
         return Some("the table has no reliable order column");

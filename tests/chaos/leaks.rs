@@ -1,7 +1,8 @@
-//! Checks that no payload reaches a log, an alert, a span or an unauthenticated endpoint during a chaos walk. Every
-//! payload contains a marker, for which the check searches.
+//! Checks that no payload reaches a log, an alert, a span or an unauthenticated endpoint during a
+//! chaos walk. Every payload contains a marker, for which the check searches.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index.
 
 use std::fs;
 
@@ -13,9 +14,10 @@ use crate::walk::Walk;
 
 const UNAUTHENTICATED_ENDPOINTS: [&str; 4] = ["/status", "/alerts", "/readyz?verbose", "/metrics"];
 
-/// The SQLSTATEs that the trigger in [`quote_rows`] raises. A trigger can put row data into an error with any code, so the relay must
-/// not trust a message because of its code.
-/// These are `raise_exception`, `check_violation`, `insufficient_privilege`, `lock_not_available` and `serialization_failure`.
+/// The SQLSTATEs that the trigger in [`quote_rows`] raises. A trigger can put row data into an
+/// error with any code, so the relay must not trust a message because of its code.
+/// These are `raise_exception`, `check_violation`, `insufficient_privilege`, `lock_not_available`
+/// and `serialization_failure`.
 const SQLSTATES: [&str; 5] = ["P0001", "23514", "42501", "55P03", "40001"];
 
 impl Walk<'_> {
@@ -30,7 +32,8 @@ impl Walk<'_> {
             }
         }
         for path in fs::read_dir(&self.log_dir)?.flatten().map(|it| it.path()) {
-            // Check only the logs of `pgoutbox run`, and not those of PostgreSQL or of other commands.
+            // Check only the logs of `pgoutbox run`, and not those of PostgreSQL or of other
+            // commands.
             if path.to_string_lossy().ends_with("-run.log") {
                 outputs.push((path.display().to_string(), fs::read(path)?));
             }
@@ -51,10 +54,12 @@ impl Walk<'_> {
     }
 }
 
-/// This action makes PostgreSQL quote rows in its errors. For two seconds, a constraint or a trigger rejects the relay's
-/// writes to the first table: moves of scheduled events, marks and deletions. Returns whether the action was possible.
+/// This action makes PostgreSQL quote rows in its errors. For two seconds, a constraint or a
+/// trigger rejects the relay's writes to the first table: moves of scheduled events, marks and
+/// deletions. Returns whether the action was possible.
 pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
-    // The action needs the schedule table, from which the relays move due events to the first table.
+    // The action needs the schedule table, from which the relays move due events to the first
+    // table.
     if !walk.has_schedule() {
         return Ok(false);
     }
@@ -62,7 +67,8 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let name = walk.tables[0].name.clone();
     let sqlstate = walk.pick(&SQLSTATES).unwrap_or_default();
 
-    // Each pair is the SQL that adds the fault and the SQL that removes it. The constraint's cast fails, quoting the payload.
+    // Each pair is the SQL that adds the fault and the SQL that removes it. The constraint's cast
+    // fails, quoting the payload.
     let constraint = (
         format!(
             "ALTER TABLE {name} ADD CONSTRAINT quoting CHECK (CASE current_user WHEN 'relay' THEN payload::int > 0 END) NOT VALID"
@@ -86,7 +92,8 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let first_table = Some(0);
     let event_count = 2;
     walk.write_to(first_table, Kind::Plain, event_count)?;
-    // Schedule a few events. Like every action, `schedule` takes a relay's index, but it does not use it.
+    // Schedule a few events. Like every action, `schedule` takes a relay's index, but it does not
+    // use it.
     let ignored_relay = 0;
     super::actions::scheduling::schedule(walk, ignored_relay)?;
     walk.make_scheduled_events_due()?;
@@ -95,8 +102,9 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.check_leaks()?;
     }
 
-    // Remove the fault. Then clear the error of the scheduled rows that have no retry time, so that the relays try to move them again.
-    // `execute_unless_locked` returns false after a lock timeout, so each statement is repeated until it succeeds.
+    // Remove the fault. Then clear the error of the scheduled rows that have no retry time, so that
+    // the relays try to move them again. `execute_unless_locked` returns false after a lock
+    // timeout, so each statement is repeated until it succeeds.
     while !walk.execute_unless_locked(remove)? {}
     let clear_errors =
         format!("UPDATE {SCHEDULE_TABLE} SET error = NULL WHERE schedule_retry_at IS NULL");

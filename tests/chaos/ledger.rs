@@ -1,9 +1,10 @@
-//! Defines the *ledger*: the chaos test's own list of the events that it has written, of each relay's obligation to
-//! deliver them, and of the documented exemptions from delivery or order.
+//! Defines the *ledger*: the chaos test's own list of the events that it has written, of each
+//! relay's obligation to deliver them, and of the documented exemptions from delivery or order.
 //!
-//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current configuration is
-//! deployed, and every event must be delivered or skipped. The walk writes some events that the configuration cannot deliver.
-//! It later increments the configuration's *generation*, which relaxes the settings enough for those events.
+//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current
+//! configuration is deployed, and every event must be delivered or skipped. The walk writes some
+//! events that the configuration cannot deliver. It later increments the configuration's
+//! *generation*, which relaxes the settings enough for those events.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub enum Kind {
     Unrouted(usize),
     /// The event exceeds `max_event_size` until the configuration passes this generation.
     Oversized(usize),
-    /// The event violates its JSON Schema until the configuration passes this generation, and is then sent as an Avro string.
+    /// The event violates its JSON Schema until the configuration passes this generation, and is
+    /// then sent as an Avro string.
     Invalid(usize),
     /// The event matches only this version of the Avro schema in the registry.
     Versioned(u32),
@@ -36,14 +38,16 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
-    /// The event's transaction is open or rolled back, or the event is cancelled or scheduled for after the walk.
+    /// The event's transaction is open or rolled back, or the event is cancelled or scheduled for
+    /// after the walk.
     Uncommitted,
     Committed,
     LostInFailover,
 }
 
 pub struct Event {
-    /// The index in the ledger. Only one transaction at a time writes to a key, so this is also the order within a key.
+    /// The index in the ledger. Only one transaction at a time writes to a key, so this is also
+    /// the order within a key.
     pub number: usize,
     pub id: String,
     pub source: Source,
@@ -54,8 +58,8 @@ pub struct Event {
     /// Whether that sequence has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
     pub outcome: Outcome,
-    /// The earliest time at which a scheduled event may be delivered. It is `None` for other events, and while the event is still
-    /// scheduled for after the end of the walk.
+    /// The earliest time at which a scheduled event may be delivered. It is `None` for other
+    /// events, and while the event is still scheduled for after the end of the walk.
     pub due: Option<time::OffsetDateTime>,
     /// What has happened to the event, for the report of a failure.
     pub history: Vec<String>,
@@ -84,10 +88,12 @@ pub struct Obligation {
     pub resends: usize,
 }
 
-/// How far a fault or a command has weakened the guarantees for the events of one [`Source`], until the next settle point.
+/// How far a fault or a command has weakened the guarantees for the events of one [`Source`], until
+/// the next settle point.
 ///
-/// Normally, the slot streams every event in commit order. A relay that must read the table instead cannot find events without a row,
-/// and can order rows only by their sequence. [`Event::grant_exemptions`] allows for that. Each variant also allows the exemptions of
+/// Normally, the slot streams every event in commit order. A relay that must read the table instead
+/// cannot find events without a row, and can order rows only by their sequence.
+/// [`Event::grant_exemptions`] allows for that. Each variant also allows the exemptions of
 /// the variants before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
@@ -95,14 +101,16 @@ pub enum Exposure {
     TableRead,
     /// Events do not reach the slot.
     Gap,
-    /// The events of one inheritance child miss the slot, while the rest of its table streams until the relay notices.
+    /// The events of one inheritance child miss the slot, while the rest of its table streams until
+    /// the relay notices.
     ChildGap,
 }
 
 /// Returns the `max_event_size` of a generation, which starts at 10 KiB and grows by 1 KiB.
 ///
-/// The limit must be above 8 KiB. From an oversized row, the relay discards only the values that are larger than 8 KiB. With a lower
-/// limit, it could keep the payload, and deliver an event that the walk expects to be undeliverable.
+/// The limit must be above 8 KiB. From an oversized row, the relay discards only the values that
+/// are larger than 8 KiB. With a lower limit, it could keep the payload, and deliver an event that
+/// the walk expects to be undeliverable.
 pub fn max_event_bytes(generation: usize) -> usize {
     (10 + generation) * 1024
 }
@@ -114,8 +122,8 @@ impl Obligation {
 }
 
 impl Event {
-    /// Returns `<prefix>-<number>`, which identifies the event in tables, in `pgoutbox.parked` and at the brokers. The
-    /// prefix selects the route.
+    /// Returns `<prefix>-<number>`, which identifies the event in tables, in `pgoutbox.parked` and
+    /// at the brokers. The prefix selects the route.
     pub fn event_type(&self) -> String {
         match self.kind {
             Kind::Unrouted(generation) => format!("new{generation}-{}", self.number),
@@ -135,7 +143,8 @@ impl Event {
         if self.kind == Kind::NullKey { "" } else { &self.key }
     }
 
-    /// Returns a W3C trace context that is unique to the event, or an empty string for a logical message, which has none.
+    /// Returns a W3C trace context that is unique to the event, or an empty string for a logical
+    /// message, which has none.
     pub fn traceparent(&self) -> String {
         if self.source.is_none() {
             return String::new();
@@ -155,7 +164,8 @@ impl Event {
                     "x".repeat(max_event_bytes(generation) + 100)
                 )
             }
-            // The JSON Schema requires the first element to be below the configuration's generation.
+            // The JSON Schema requires the first element to be below the configuration's
+            // generation.
             Kind::Invalid(generation) => {
                 format!(r#"[{generation},{},"{PAYLOAD_MARKER}"]"#, self.number)
             }
@@ -169,11 +179,13 @@ impl Event {
 
     /// Returns the bytes that a sink must receive for this event.
     pub fn expected_value(&self) -> Vec<u8> {
-        // Avro prefixes a string with its length as a zigzag varint. For these short strings, that is one byte with twice the length.
+        // Avro prefixes a string with its length as a zigzag varint. For these short strings, that
+        // is one byte with twice the length.
         let avro_string = |text: String| [&[text.len() as u8 * 2][..], text.as_bytes()].concat();
         match self.kind {
             Kind::Versioned(schema_id) => {
-                // Confluent's framing is a zero byte and the schema ID, which equals the version here.
+                // Confluent's framing is a zero byte and the schema ID, which equals the version
+                // here.
                 let mut value = vec![0];
                 value.extend(schema_id.to_be_bytes());
                 value.extend(avro_string(format!("{PAYLOAD_MARKER}{}", self.number)));
@@ -198,8 +210,8 @@ impl Event {
             && self.obligations.get(&relay).is_some_and(Obligation::is_pending)
     }
 
-    /// Grants a pending event the exemptions that the documentation allows under `exposure`. An event that has a row is
-    /// never exempt from delivery.
+    /// Grants a pending event the exemptions that the documentation allows under `exposure`. An
+    /// event that has a row is never exempt from delivery.
     pub fn grant_exemptions(&mut self, relay: usize, exposure: Exposure) {
         let has_row = self.has_row();
         let Some(obligation) =

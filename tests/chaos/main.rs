@@ -1,6 +1,8 @@
-//! Runs the chaos test against the real binary, PostgreSQL and every kind of sink. See docs/internals/fault-testing.md.
+//! Runs the chaos test against the real binary, PostgreSQL and every kind of sink. See
+//! docs/internals/fault-testing.md.
 //!
-//! Each seed gives one *walk*: a random sequence of faults, writes and commands, with checks of the guarantees in between.
+//! Each seed gives one *walk*: a random sequence of faults, writes and commands, with checks of the
+//! guarantees in between.
 //!
 //! | Module | Purpose |
 //! |---|---|

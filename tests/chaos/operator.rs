@@ -1,14 +1,17 @@
-//! Plays the operator in a chaos walk: it runs the fixes that pgoutbox prints, and waits until the relays have delivered.
+//! Plays the operator in a chaos walk: it runs the fixes that pgoutbox prints, and waits until the
+//! relays have delivered.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. At a *settle
-//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped. The walk
-//! writes some events that the configuration cannot deliver. Incrementing its *generation* relaxes the settings enough for those events.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. At a *settle point*, all faults end, the current configuration is deployed, and every
+//! event must be delivered or skipped. The walk writes some events that the configuration cannot
+//! deliver. Incrementing its *generation* relaxes the settings enough for those events.
 //!
-//! Some guarantees hold only while a relay streams from its slot. An *exposure* tells the walk's checks that a relay may instead read
-//! events from a table (`TableRead`), or that events may also miss the slot (`Gap`).
+//! Some guarantees hold only while a relay streams from its slot. An *exposure* tells the walk's
+//! checks that a relay may instead read events from a table (`TableRead`), or that events may also
+//! miss the slot (`Gap`).
 //!
-//! An event's *obligation* records that one relay must deliver it, and any exemption from that. The *old binary* is an
-//! earlier release, which the walk may upgrade from and roll back to.
+//! An event's *obligation* records that one relay must deliver it, and any exemption from that. The
+//! *old binary* is an earlier release, which the walk may upgrade from and roll back to.
 
 use std::time::Duration;
 
@@ -25,7 +28,8 @@ use crate::walk::Walk;
 /// This timeout lets any command finish that no fault obstructs.
 pub const LONG_TIMEOUT_MS: u64 = 60_000;
 
-/// While the operator waits for a relay, it runs `pgoutbox check` once in this many rounds of repairs.
+/// While the operator waits for a relay, it runs `pgoutbox check` once in this many rounds of
+/// repairs.
 const ROUNDS_PER_CHECK: u64 = 5;
 
 /// In place of a table's index, this makes an exposure apply to all tables and to logical messages.
@@ -38,8 +42,8 @@ fn gaps(status: &Value) -> Vec<&Value> {
     tables.flatten().chain([&status["publication_gap"]]).filter(|gap| !gap.is_null()).collect()
 }
 
-/// Extracts each `ALTER PUBLICATION` from `text`. Those between `BEGIN` and `COMMIT` stay together, and so run as one
-/// transaction.
+/// Extracts each `ALTER PUBLICATION` from `text`. Those between `BEGIN` and `COMMIT` stay together,
+/// and so run as one transaction.
 fn publication_fixes(mut text: &str) -> Vec<&str> {
     let mut fixes = Vec::new();
     while let Some(start) = text.find("ALTER PUBLICATION") {
@@ -64,8 +68,9 @@ impl Walk<'_> {
         // `output.code` is the command's exit code, or `None` if it was killed.
         for attempt in 0..5 {
             if output.code == Some(0) {
-                // This `init`, or an earlier one that was interrupted, may have left the creation of the slot to `pgoutbox run`.
-                // The relay then polls until it has created the slot.
+                // This `init`, or an earlier one that was interrupted, may have left the creation
+                // of the slot to `pgoutbox run`. The relay then polls until it has
+                // created the slot.
                 if output.text.contains("deferred slot") {
                     self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
                 }
@@ -82,7 +87,8 @@ impl Walk<'_> {
         Err(format!("stuck: init keeps failing (r{relay})\n{}", output.text).into())
     }
 
-    /// Runs `init` for tables that are new to a relay, and records which existing rows it must deliver.
+    /// Runs `init` for tables that are new to a relay, and records which existing rows it must
+    /// deliver.
     pub fn init_new_tables(
         &mut self,
         relay: usize,
@@ -98,8 +104,9 @@ impl Walk<'_> {
             let present = self.events_in_table(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
-                // Only the events whose rows still exist can be delivered. Remove the obligations of all the table's events, and then add
-                // one for each row that is present.
+                // Only the events whose rows still exist can be delivered. Remove the obligations
+                // of all the table's events, and then add one for each row that is
+                // present.
                 if event.source == Some(table) {
                     event.obligations.remove(&relay);
                 }
@@ -112,8 +119,9 @@ impl Walk<'_> {
                     );
                 }
             }
-            // The table's new events can miss the slot in two cases. The relay may create its slot only after it has sent the existing
-            // rows, and a running instance ignores the table until it gets the new configuration.
+            // The table's new events can miss the slot in two cases. The relay may create its slot
+            // only after it has sent the existing rows, and a running instance ignores
+            // the table until it gets the new configuration.
             if sends_existing || !self.relays[relay].instances.is_empty() {
                 self.record_exposure(relay, Some(table), Exposure::Gap);
             }
@@ -136,8 +144,9 @@ impl Walk<'_> {
         self.run_command(relay, &["recover"], timeout_ms).map(drop)
     }
 
-    /// Returns the last output of an instance that has exited, followed by lines of the form `state: table: reason: fix`. There is one
-    /// line for each running instance's status and for each gap in it. Absent fields are left out.
+    /// Returns the last output of an instance that has exited, followed by lines of the form
+    /// `state: table: reason: fix`. There is one line for each running instance's status and
+    /// for each gap in it. Absent fields are left out.
     pub fn reported_problems(&self, relay: usize) -> String {
         let mut text = self.relays[relay].exit_message.clone();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
@@ -162,7 +171,8 @@ impl Walk<'_> {
             // The fix may be a repeat or out of date. If it is needed, it is reported again.
             self.execute_unless_locked(statements).ok();
         }
-        // This fix means that the relay was switched to polling while its slot still had events that it must stream first.
+        // This fix means that the relay was switched to polling while its slot still had events
+        // that it must stream first.
         if self.relays[relay].polls && text.contains("with its previous configuration") {
             self.log_detail(format!("r{relay} returns to WAL mode to drain its slot"));
             self.relays[relay].polls = false;
@@ -190,7 +200,8 @@ impl Walk<'_> {
         Ok(output.text.lines().filter_map(fix_in).collect::<Vec<_>>().join("\n"))
     }
 
-    /// Returns whether every shard is streaming, has an active slot unless it polls, and is known to have no gap.
+    /// Returns whether every shard is streaming, has an active slot unless it polls, and is known
+    /// to have no gap.
     fn is_healthy(&self, relay: usize) -> Result<bool> {
         for shard in self.relays[relay].all_shards() {
             let Some((_, status)) = self.relays[relay].streaming_port_and_status(shard) else {
@@ -223,7 +234,8 @@ impl Walk<'_> {
         for relay in self.live_relays() {
             let config = self.config(relay);
             let shard_count = self.relays[relay].shards;
-            // During a reshard, the instances of the other set have a different configuration on purpose.
+            // During a reshard, the instances of the other set have a different configuration on
+            // purpose.
             let is_outdated = |instance: &Instance| {
                 instance.shard.count == shard_count && instance.config != config
             };
@@ -241,9 +253,11 @@ impl Walk<'_> {
         self.run_repair_round(relay, first_round)
     }
 
-    /// Starts missing instances, applies fixes and retries parked events, for a caller that does so repeatedly and counts its rounds
-    /// from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also runs `pgoutbox check`, which must not panic. Its fixes are not applied,
-    /// because it advises `init` even for a healthy relay, which could hide a stall that the relay's own status does not explain.
+    /// Starts missing instances, applies fixes and retries parked events, for a caller that does so
+    /// repeatedly and counts its rounds from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also
+    /// runs `pgoutbox check`, which must not panic. Its fixes are not applied, because it
+    /// advises `init` even for a healthy relay, which could hide a stall that the relay's own
+    /// status does not explain.
     pub fn run_repair_round(&mut self, relay: usize, round: u64) -> Result {
         self.start_missing_instances(relay)?;
         if round.is_multiple_of(ROUNDS_PER_CHECK) {
@@ -251,7 +265,8 @@ impl Walk<'_> {
         }
         self.apply_fixes(relay, "")?;
 
-        // Each stored event is identified by its relay and its number. Skipped events stay stored, but need no retry.
+        // Each stored event is identified by its relay and its number. Skipped events stay stored,
+        // but need no retry.
         let has_parked =
             self.read_parked_events().unwrap_or_default().into_keys().any(|(owner, number)| {
                 let obligation = self.events[number].obligations.get(&relay);
@@ -268,7 +283,8 @@ impl Walk<'_> {
         self.log_step("settle");
         self.end_faults_and_update_relays()?;
         self.make_scheduled_events_due()?;
-        // Write one more deliverable event to each source, which is a table or the logical messages, to prove that each still works.
+        // Write one more deliverable event to each source, which is a table or the logical
+        // messages, to prove that each still works.
         for source in self.sources() {
             let event_count = 1;
             self.write_to(source, Kind::Plain, event_count)?;
@@ -276,12 +292,14 @@ impl Walk<'_> {
 
         self.await_delivery()?;
         self.await_empty_schedule()?;
-        // The outbox and parked tables must be readable, each key must end on its newest event, and no log may contain a payload.
+        // The outbox and parked tables must be readable, each key must end on its newest event, and
+        // no log may contain a payload.
         self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;
 
-        // Every relay is now healthy and has no gap, so the earlier exposures do not apply to later events.
+        // Every relay is now healthy and has no gap, so the earlier exposures do not apply to later
+        // events.
         for relay in &mut self.relays {
             relay.exposure_of_all_sources = None;
             relay.table_exposures.clear();
@@ -297,8 +315,8 @@ impl Walk<'_> {
         self.check_receipts()
     }
 
-    /// Waits until no event is pending and all relays are healthy, and repairs them at growing intervals. Fails if the
-    /// number of pending events stops falling for too long.
+    /// Waits until no event is pending and all relays are healthy, and repairs them at growing
+    /// intervals. Fails if the number of pending events stops falling for too long.
     pub fn await_delivery(&mut self) -> Result {
         let mut last_progress = Instant::now();
         let mut fewest_pending = usize::MAX;

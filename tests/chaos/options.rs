@@ -1,7 +1,7 @@
 //! Reads the chaos test's options from the `CHAOS_*` environment variables.
 //!
-//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current configuration is
-//! deployed, and every event must be delivered or skipped.
+//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current
+//! configuration is deployed, and every event must be delivered or skipped.
 
 use std::path::{PathBuf, absolute};
 use std::time::Duration;
@@ -79,7 +79,8 @@ fn parse_seeds(list: &str) -> Result<Vec<u64>> {
     Ok(seeds)
 }
 
-/// Selects actions by a comma-separated list of names, groups and `all`. An item that begins with `-` removes its actions.
+/// Selects actions by a comma-separated list of names, groups and `all`. An item that begins with
+/// `-` removes its actions.
 fn select_actions(list: &str) -> Result<Vec<&'static Action>> {
     let mut selected: Vec<&Action> = Vec::new();
     for item in list.split(',') {

@@ -1,14 +1,17 @@
-//! Checks the delivery guarantees during a chaos walk, by comparing the ledger with the brokers, the outbox tables and
-//! `pgoutbox.parked`.
+//! Checks the delivery guarantees during a chaos walk, by comparing the ledger with the brokers,
+//! the outbox tables and `pgoutbox.parked`.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
-//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
-//! configuration is deployed, and every event must be delivered or skipped. Some guarantees hold only while a relay
-//! streams from its slot. An *exposure* records that a relay may instead read events from a table (`TableRead`), or that events may also
-//! miss the slot (`Gap`). The affected events can then be *exempt* from the check of order or of delivery.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. The *ledger* is the walk's own list of the events that it has written. At a *settle
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered
+//! or skipped. Some guarantees hold only while a relay streams from its slot. An *exposure* records
+//! that a relay may instead read events from a table (`TableRead`), or that events may also
+//! miss the slot (`Gap`). The affected events can then be *exempt* from the check of order or of
+//! delivery.
 //!
-//! An event's *obligation* records what one relay has done to deliver it, and its *source* is its table, if it has one.
-//! `delays` has the recent faults that can explain a late record, and `totals` the counters of the final report.
+//! An event's *obligation* records what one relay has done to deliver it, and its *source* is its
+//! table, if it has one. `delays` has the recent faults that can explain a late record, and
+//! `totals` the counters of the final report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,13 +42,14 @@ struct Overtaking {
     by: usize,
 }
 
-/// Returns why a check may wait for the next step after its query has failed with `error`, which includes the SQL.
-/// `None` means that the error fails the walk.
+/// Returns why a check may wait for the next step after its query has failed with `error`, which
+/// includes the SQL. `None` means that the error fails the walk.
 pub fn reason_to_postpone(error: &str) -> Option<&'static str> {
     if error.contains(LOCK_TIMEOUT) {
         Some("a lock timeout")
     } else if error.contains(UNDEFINED_TABLE) && error.contains("FROM pgoutbox.") {
-        // If `pgoutbox drop` is interrupted, the walk keeps using the relay, although its state tables may already be gone.
+        // If `pgoutbox drop` is interrupted, the walk keeps using the relay, although its state
+        // tables may already be gone.
         Some("a state table is missing")
     } else {
         None
@@ -62,7 +66,8 @@ impl Walk<'_> {
         self.live_relays().into_iter().flat_map(of_relay).collect()
     }
 
-    /// Fails with `message` unless `events` is empty. The error has the history of up to eight events of the first relay.
+    /// Fails with `message` unless `events` is empty. The error has the history of up to eight
+    /// events of the first relay.
     pub fn fail_if_any(&self, message: &str, events: &[RelayAndEvent]) -> Result {
         let Some((relay, _)) = events.first() else { return Ok(()) };
         let of_relay: Vec<_> = events.iter().filter(|(owner, _)| owner == relay).collect();
@@ -75,7 +80,8 @@ impl Walk<'_> {
     pub fn check_invariants(&mut self) -> Result {
         self.read_available_deliveries()?;
         self.check_deleted_rows()?;
-        // No relay may list a key or a table as incomplete unless something has disturbed its resend.
+        // No relay may list a key or a table as incomplete unless something has disturbed its
+        // resend.
         self.check_incomplete_lists()
     }
 
@@ -134,8 +140,8 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Fails unless all outbox tables and the parked table can be read. A settle point calls this, so that the check for deleted rows
-    /// cannot stay postponed forever.
+    /// Fails unless all outbox tables and the parked table can be read. A settle point calls this,
+    /// so that the check for deleted rows cannot stay postponed forever.
     pub fn require_readable_rows(&mut self) -> Result {
         for table in 0..self.tables.len() {
             self.events_in_table(table)?;
@@ -147,7 +153,8 @@ impl Walk<'_> {
     /// Returns the numbers of the events that have a row in the table, or in its schedule table.
     pub fn events_in_table(&self, table: usize) -> Result<BTreeSet<usize>> {
         let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
-        // Only the first table has a schedule table. It may not exist yet in step 0, which is the walk's setup.
+        // Only the first table has a schedule table. It may not exist yet in step 0, which is the
+        // walk's setup.
         if table == 0 && self.has_schedule() && self.step > 0 {
             sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE_TABLE}");
         }
@@ -155,10 +162,11 @@ impl Walk<'_> {
         Ok(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])).collect())
     }
 
-    /// Records parking and skips in the ledger. Returns for each parked event whether its payload is stored with it.
+    /// Records parking and skips in the ledger. Returns for each parked event whether its payload
+    /// is stored with it.
     pub fn read_parked_events(&mut self) -> Result<BTreeMap<RelayAndEvent, bool>> {
-        // The first number in a slot's name is the relay's index. The values are joined, because an array's own text form
-        // would escape the quotes in a payload.
+        // The first number in a slot's name is the relay's index. The values are joined, because an
+        // array's own text form would escape the quotes in a payload.
         let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
                    array_to_string(column_values, ',') FROM pgoutbox.parked";
         let mut parked = BTreeMap::new();
@@ -180,7 +188,8 @@ impl Walk<'_> {
             }
 
             let Some(obligation) = event.obligations.get_mut(&relay) else { continue };
-            // A skip excuses the event only if the walk has asked for it. The history gets one entry for the parking, and one for the skip.
+            // A skip excuses the event only if the walk has asked for it. The history gets one
+            // entry for the parking, and one for the skip.
             let skipped = state == "skipped" && obligation.skip_requested;
             if !obligation.was_parked || (skipped && !obligation.skipped) {
                 event.history.push(format!("{state} by r{relay} {now}"));
@@ -208,8 +217,9 @@ impl Walk<'_> {
     fn read_deliveries(&mut self, to_end: bool) -> Result {
         let mut suspects = Vec::new();
         let began = Instant::now();
-        // A fault excuses late records only for a while after its end, and `remove_expired` below then forgets the fault. Read to the end
-        // first, or a record that arrived in time would be judged without its excuse.
+        // A fault excuses late records only for a while after its end, and `remove_expired` below
+        // then forgets the fault. Read to the end first, or a record that arrived in time
+        // would be judged without its excuse.
         let to_end = to_end || self.delays.has_expired_fault(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
@@ -218,13 +228,14 @@ impl Walk<'_> {
         }
         self.delays.remove_expired(began);
 
-        // A suspect is an event that seems to have been overtaken. It may have reached the other of the walk's two sinks in time, so
-        // read both sinks to their end before judging it.
+        // A suspect is an event that seems to have been overtaken. It may have reached the other of
+        // the walk's two sinks in time, so read both sinks to their end before judging it.
         if !suspects.is_empty() {
             self.read_all_deliveries()?;
         }
         for Overtaking { overtaken: (relay, number), sink, by } in suspects {
-            // If the other sink has the event too, the route has moved between the sinks, and this record may be just a duplicate.
+            // If the other sink has the event too, the route has moved between the sinks, and this
+            // record may be just a duplicate.
             if self.events[number].obligations[&relay]
                 .delivered_to_sinks
                 .iter()
@@ -239,9 +250,11 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Validates a record and adds it to the ledger. Returns an [`Overtaking`] if it is out of order without an exemption.
+    /// Validates a record and adds it to the ledger. Returns an [`Overtaking`] if it is out of
+    /// order without an exemption.
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
-        // The test's routes add the headers `relay` and `process`, with the sending relay's index and its process's serial number.
+        // The test's routes add the headers `relay` and `process`, with the sending relay's index
+        // and its process's serial number.
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
         let number =
             Event::number_from_event_type(header("eventtype")).filter(|&n| n < self.events.len());
@@ -293,7 +306,8 @@ impl Walk<'_> {
             && event.obligations[&relay].is_dead_letter
             && header("pgoutbox-target").is_empty()
         {
-            // The event must arrive as a dead letter, which has the header `pgoutbox-target`. This record is the original event instead.
+            // The event must arrive as a dead letter, which has the header `pgoutbox-target`. This
+            // record is the original event instead.
             self.fail_if_any("rewound: a dead letter returned to its route", &[relay_and_event])?;
         }
 
@@ -321,7 +335,8 @@ impl Walk<'_> {
             obligation.was_late = true;
         }
 
-        // Remember the key's last record, and any fault that may have delayed it. The next settle point checks that it is the newest event.
+        // Remember the key's last record, and any fault that may have delayed it. The next settle
+        // point checks that it is the newest event.
         let arrival = Arrival { relay, sink, key: event.key.clone(), event: number, process };
         let delayed_by = self.delays.record(&arrival);
         let last_record = LastRecord { event: number, resent_at, delayed_by };
@@ -334,7 +349,8 @@ impl Walk<'_> {
         }))
     }
 
-    /// Describes how the record's key or headers differ from what the application wrote, if they do.
+    /// Describes how the record's key or headers differ from what the application wrote, if they
+    /// do.
     fn wrong_key_or_header(&self, record: &Record, event: &Event) -> Option<String> {
         if let Some(key) = &record.key
             && key != event.aggregate_id()
@@ -360,8 +376,9 @@ impl Walk<'_> {
 
     /// Records an exposure of one table, or of all sources for `None`, until the next settle point.
     ///
-    /// Events that are written from now on get the exemptions of `exposure`. Existing events get only those of `TableRead`, even for a
-    /// `Gap`: the relay may read them from the table too, but they have already reached the slot, and so must not be lost.
+    /// Events that are written from now on get the exemptions of `exposure`. Existing events get
+    /// only those of `TableRead`, even for a `Gap`: the relay may read them from the table too,
+    /// but they have already reached the slot, and so must not be lost.
     pub fn record_exposure(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
         let current = match table {
             Some(table) => self.relays[relay].table_exposures.entry(table).or_insert(exposure),

@@ -1,5 +1,5 @@
-//! Runs PgBouncer in transaction mode for the chaos test. It reaches PostgreSQL through the test's proxy, so that
-//! network faults apply to its clients too.
+//! Runs PgBouncer in transaction mode for the chaos test. It reaches PostgreSQL through the test's
+//! proxy, so that network faults apply to its clients too.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -17,8 +17,9 @@ pub struct Pooler {
 }
 
 impl Pooler {
-    /// Starts PgBouncer and waits until it listens. PgBouncer refuses to run as root, so it runs as the system user who owns the
-    /// files of `cluster`. `upstream_port` is the port of the proxy in front of PostgreSQL.
+    /// Starts PgBouncer and waits until it listens. PgBouncer refuses to run as root, so it runs as
+    /// the system user who owns the files of `cluster`. `upstream_port` is the port of the
+    /// proxy in front of PostgreSQL.
     pub fn start(cluster: &Cluster, upstream_port: u16, log_dir: &Path) -> Result<Self> {
         let port = free_port();
         let settings = format!(

@@ -1,5 +1,5 @@
-//! Runs the private PostgreSQL server of a chaos walk. After a failover, a restore or an upgrade, the new server
-//! listens on the same port.
+//! Runs the private PostgreSQL server of a chaos walk. After a failover, a restore or an upgrade,
+//! the new server listens on the same port.
 //!
 //! A *walk* is one seeded run of random actions.
 
@@ -105,7 +105,8 @@ impl Deref for Cluster {
     }
 }
 
-/// Holds one cluster per [`Version`], in that order, for walks to copy. Copying is much cheaper than `initdb`.
+/// Holds one cluster per [`Version`], in that order, for walks to copy. Copying is much cheaper
+/// than `initdb`.
 pub struct ClusterTemplates([Cluster; 2]);
 
 impl ClusterTemplates {
@@ -140,13 +141,14 @@ impl Server {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
-    /// Connects with a short lock timeout and with READ COMMITTED, whatever the database's isolation level.
+    /// Connects with a short lock timeout and with READ COMMITTED, whatever the database's
+    /// isolation level.
     pub fn connect(&self) -> Result<SqlSession> {
         self.connect_with(r"-c lock_timeout=300 -c default_transaction_isolation=read\ committed")
     }
 
-    /// Connects with the database's isolation level, and a lock timeout of 2.5 s. A relay's locks may block the application for 1 s, and
-    /// the other 1.5 s allow for a busy machine.
+    /// Connects with the database's isolation level, and a lock timeout of 2.5 s. A relay's locks
+    /// may block the application for 1 s, and the other 1.5 s allow for a busy machine.
     pub fn connect_as_application(&self) -> Result<SqlSession> {
         self.connect_with("-c lock_timeout=2500")
     }
@@ -181,7 +183,8 @@ impl Server {
         self.connect()?.execute("SELECT pg_reload_conf()")
     }
 
-    /// Stops the server, and waits up to a minute. `INT` is a fast shutdown, and `QUIT` exits without a checkpoint.
+    /// Stops the server, and waits up to a minute. `INT` is a fast shutdown, and `QUIT` exits
+    /// without a checkpoint.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {
             process.try_signal(signal);
@@ -215,7 +218,8 @@ impl Server {
 
     /// Runs `pg_upgrade` into `target`, which then replaces the server.
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
-        // PostgreSQL 15.20 gives each column an option that 19rc1 refuses to restore, so clear `pg_attribute.attoptions` first.
+        // PostgreSQL 15.20 gives each column an option that 19rc1 refuses to restore, so clear
+        // `pg_attribute.attoptions` first.
         self.connect()?.execute(CLEAR_COLUMN_OPTIONS)?;
         self.stop(Signal::INT);
         target.upgrade_from(&self.cluster)?;

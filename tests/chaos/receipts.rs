@@ -1,11 +1,13 @@
 //! Checks during a chaos walk that the commands `audit`, `trace` and `wait` agree with the ledger.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
-//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
-//! configuration is deployed, and every event must be delivered or skipped.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. The *ledger* is the walk's own list of the events that it has written. At a *settle
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered
+//! or skipped.
 //!
-//! An event's `source` is its table, and its `obligations` record what each relay has done with it. `old_binary` is an earlier
-//! release that the walk upgrades from and rolls back to. `totals` has the counters for the final report.
+//! An event's `source` is its table, and its `obligations` record what each relay has done with it.
+//! `old_binary` is an earlier release that the walk upgrades from and rolls back to. `totals` has
+//! the counters for the final report.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -22,7 +24,8 @@ use crate::walk::Walk;
 const TRACED_EVENTS_PER_RELAY: usize = 3;
 
 impl Walk<'_> {
-    /// Audits each relay that has not been dropped, and traces a few of its events. This requires a settle point, when no event is pending.
+    /// Audits each relay that has not been dropped, and traces a few of its events. This requires a
+    /// settle point, when no event is pending.
     pub fn check_receipts(&mut self) -> Result {
         for relay in self.live_relays() {
             if !self.check_audit(relay)? {
@@ -38,10 +41,12 @@ impl Walk<'_> {
             };
             let settled: Vec<_> =
                 self.events.iter().filter(is_settled).map(|it| it.number).collect();
-            // This uses a separate generator, because the number of draws depends on timing and must not change the walk.
+            // This uses a separate generator, because the number of draws depends on timing and
+            // must not change the walk.
             let mut rng = StdRng::seed_from_u64(settled.len() as u64);
             let sampled = settled.iter().choose_multiple(&mut rng, TRACED_EVENTS_PER_RELAY - 1);
-            // The newest event is always traced. It was written at this settle point, so no fault can have lost its receipt.
+            // The newest event is always traced. It was written at this settle point, so no fault
+            // can have lost its receipt.
             for &number in sampled.into_iter().chain(settled.last()) {
                 let must_have_receipt =
                     Some(&number) == settled.last() && self.options.old_binary.is_none();
@@ -51,10 +56,13 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no receipts.
+    /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no
+    /// receipts.
     pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
-        // `wait` needs a long timeout for a polling relay. The poller finds rows with a NULL transaction ID by a separate search, and may
-        // count them as processed only after the next search. Between two searches, it pauses for 10 s plus 100 times a search's duration.
+        // `wait` needs a long timeout for a polling relay. The poller finds rows with a NULL
+        // transaction ID by a separate search, and may count them as processed only after
+        // the next search. Between two searches, it pauses for 10 s plus 100 times a search's
+        // duration.
         let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
         // An earlier release has no receipts.
         if waited.text.contains("unrecognized subcommand") {
@@ -68,8 +76,9 @@ impl Walk<'_> {
             .into());
         }
 
-        // Receipts may be disabled in two cases. A relay that was upgraded stores them only after `init` and a restart. And `init` does
-        // not enable them if the database has another publication `FOR ALL TABLES`.
+        // Receipts may be disabled in two cases. A relay that was upgraded stores them only after
+        // `init` and a restart. And `init` does not enable them if the database has another
+        // publication `FOR ALL TABLES`.
         let may_lack_receipts =
             self.options.old_binary.is_some() || self.scenario.database.all_tables;
         if may_lack_receipts
@@ -94,8 +103,8 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Returns whether the audit would report an event's row if it had no receipt. The relay must be stopped, because
-    /// this hides its receipts for a moment.
+    /// Returns whether the audit would report an event's row if it had no receipt. The relay must
+    /// be stopped, because this hides its receipts for a moment.
     pub fn needs_receipt(&mut self, relay: usize, number: usize) -> Result<bool> {
         if self.sql.value("SELECT to_regclass('pgoutbox.receipts')")?.is_empty() {
             return Ok(false);
@@ -109,7 +118,8 @@ impl Walk<'_> {
         Ok(traced_states(&traced).contains(&"unaccounted"))
     }
 
-    /// Requires `trace` to report a row as not read. The row must have been written after the relay had stopped.
+    /// Requires `trace` to report a row as not read. The row must have been written after the relay
+    /// had stopped.
     pub fn check_traced_as_unread(&mut self, relay: usize, number: usize) -> Result {
         let traced = self.trace_row(relay, number)?;
         if traced_states(&traced) == ["not_read"] {
@@ -120,11 +130,12 @@ impl Walk<'_> {
         self.fail_if_any(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
     }
 
-    /// Requires `trace` to report the event's outcome. Unless it `must_have_receipt`, `unknown` is accepted too, because
-    /// a failover, a rollback or a failed write can lose a receipt.
+    /// Requires `trace` to report the event's outcome. Unless it `must_have_receipt`, `unknown` is
+    /// accepted too, because a failover, a rollback or a failed write can lose a receipt.
     fn check_trace(&mut self, relay: usize, number: usize, must_have_receipt: bool) -> Result {
         let id = self.events[number].id.clone();
-        // Serial IDs repeat across tables, so an existing row with such an ID is traced within its table.
+        // Serial IDs repeat across tables, so an existing row with such an ID is traced within its
+        // table.
         let is_serial_row = match self.events[number].source {
             Some(table) if self.tables[table].shape.ids == IdKind::Serial => {
                 self.events_in_table(table)?.contains(&number)
@@ -145,8 +156,9 @@ impl Walk<'_> {
             "dead_lettered" => obligation.is_dead_letter,
             _ => false,
         };
-        // Events can share an ID, because some IDs are unique only per aggregate, and serial IDs restart after a truncation. `trace` may
-        // then describe another event, so any answer is accepted. The exception is an event that was traced within its table and still
+        // Events can share an ID, because some IDs are unique only per aggregate, and serial IDs
+        // restart after a truncation. `trace` may then describe another event, so any
+        // answer is accepted. The exception is an event that was traced within its table and still
         // has its row, because that row identifies it.
         let may_be_another_event = !is_serial_row || traced["events"][0]["has_row"] == false;
         let is_id_shared = self.events.iter().filter(|it| it.id == id).count() > 1;

@@ -1,8 +1,10 @@
-//! Starts, stops and queries the relay processes of a chaos walk, and runs pgoutbox commands for them.
+//! Starts, stops and queries the relay processes of a chaos walk, and runs pgoutbox commands for
+//! them.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. An *exposure*
-//! records that a relay may read events from a table, or that events may miss its slot. The walk's checks then allow for the weaker
-//! guarantees of order and delivery that apply to those events.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. An *exposure* records that a relay may read events from a table, or that events may miss
+//! its slot. The walk's checks then allow for the weaker guarantees of order and delivery that
+//! apply to those events.
 //!
 //! A [`Source`] of events is a table's index, or `None` for logical messages.
 
@@ -33,7 +35,8 @@ use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
 
-/// The longest retry period, backoff and interval between audits of a relay for which [`Relay::has_short_waits`] is set.
+/// The longest retry period, backoff and interval between audits of a relay for which
+/// [`Relay::has_short_waits`] is set.
 pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -51,7 +54,8 @@ impl Shard {
     }
 }
 
-/// A relay's intended configuration and its running instances. All instances of a shard but one are standbys.
+/// A relay's intended configuration and its running instances. All instances of a shard but one are
+/// standbys.
 #[derive(Default)]
 pub struct Relay {
     /// Whether the relay polls its tables instead of reading the WAL.
@@ -64,8 +68,8 @@ pub struct Relay {
     pub sink_renames: usize,
     /// Whether the other sink is also configured, although no route uses it.
     pub keeps_unused_sink: bool,
-    /// Whether the relay has never used WAL mode. Only then does it connect through the walk's pooler, because draining
-    /// a slot needs a direct connection.
+    /// Whether the relay has never used WAL mode. Only then does it connect through the walk's
+    /// pooler, because draining a slot needs a direct connection.
     pub has_only_polled: bool,
     /// `window.events`, if it is not the default.
     pub window: Option<usize>,
@@ -93,20 +97,23 @@ pub struct Relay {
     pub exit_message: String,
     /// The keys that resends have listed as incomplete, and the faults that justify that.
     pub incomplete: IncompleteList,
-    /// The routes and tables as they were when `incomplete` was last checked. A change to them can justify a new incomplete key.
+    /// The routes and tables as they were when `incomplete` was last checked. A change to them can
+    /// justify a new incomplete key.
     pub resend_setup: ResendSetup,
 }
 
 impl Relay {
-    /// Returns the strongest exposure that applies to a source, which is the one that weakens the guarantees most. `Exposure::Gap` means
-    /// that events do not reach the slot. It always applies to a polling relay, which has no slot.
+    /// Returns the strongest exposure that applies to a source, which is the one that weakens the
+    /// guarantees most. `Exposure::Gap` means that events do not reach the slot. It always
+    /// applies to a polling relay, which has no slot.
     pub fn exposure(&self, source: Source) -> Option<Exposure> {
         let table = source.and_then(|table| self.table_exposures.get(&table).copied());
         let polling = self.polls.then_some(Exposure::Gap);
         [polling, self.exposure_of_all_sources, table].into_iter().flatten().max()
     }
 
-    /// Returns a sink's name. It includes the number of renames so far, so that each rename gives a new name.
+    /// Returns a sink's name. It includes the number of renames so far, so that each rename gives a
+    /// new name.
     pub fn sink_name(&self, sink: usize) -> String {
         format!("sink{sink}_{}", self.sink_renames)
     }
@@ -124,7 +131,8 @@ impl Relay {
         self.instances.iter().filter(move |instance| instance.shard == shard)
     }
 
-    /// Returns the base port and the status of the shard's instance that is streaming, if there is one.
+    /// Returns the base port and the status of the shard's instance that is streaming, if there is
+    /// one.
     pub fn streaming_port_and_status(&self, shard: Shard) -> Option<(u16, Value)> {
         let mut statuses =
             self.instances_of(shard).filter_map(|it| Some((it.base_port, it.status()?)));
@@ -145,7 +153,8 @@ impl Relay {
 /// A pgoutbox process, which runs either a relay or a command. Dropping it kills the process.
 pub struct Instance {
     pub process: Process,
-    /// The process's serial number in the walk. It is in the names of its files, and in the header `process` of its records.
+    /// The process's serial number in the walk. It is in the names of its files, and in the header
+    /// `process` of its records.
     pub number: usize,
     /// The configuration at the start, or null if a reload may have changed it.
     pub config: Value,
@@ -187,7 +196,8 @@ impl Instance {
         response.map(|(_status, body)| body)
     }
 
-    /// Rewrites the configuration file, and sends SIGHUP if the instance answers. Returns whether it sent the signal.
+    /// Rewrites the configuration file, and sends SIGHUP if the instance answers. Returns whether
+    /// it sent the signal.
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
         write_config_file(&self.binary, config, self.base_port, self.number);
         Ok(self.status().is_some() && self.process.try_signal(Signal::HUP))
@@ -217,7 +227,8 @@ fn write_config_file(binary: &Binary, config: &Value, port: u16, process: usize)
     let mut config = config.clone();
     let sinks = config["sinks"].clone();
     for route in config["routes"].as_array_mut().into_iter().flatten() {
-        // Headers are part of the deduplication ID, so a deduplicating receiver must get the same ones from every process.
+        // Headers are part of the deduplication ID, so a deduplicating receiver must get the same
+        // ones from every process.
         let sink = &sinks[route["sink"].as_str().unwrap_or_default()];
         let deduplicates = ["http", "nats", "sqs"].into_iter().any(|kind| sink.get(kind).is_some());
         let named_process = if deduplicates { 0 } else { process };
@@ -249,8 +260,9 @@ impl Walk<'_> {
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
-        // Two test switches make rare code run often. Two in three processes resize their Kafka producer pool every 700 ms, and one in
-        // two stops monitoring an idle Kafka topic without the usual delay.
+        // Two test switches make rare code run often. Two in three processes resize their Kafka
+        // producer pool every 700 ms, and one in two stops monitoring an idle Kafka topic
+        // without the usual delay.
         if !self.processes_started.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
@@ -316,7 +328,8 @@ impl Walk<'_> {
     /// Starts a command that connects to PostgreSQL directly, and over HTTP to one instance of each
     /// shard, which is usually the streaming one.
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
-        // This is the first of `MAX_SHARDS` consecutive free ports. It is the base port for shards without a streaming instance.
+        // This is the first of `MAX_SHARDS` consecutive free ports. It is the base port for shards
+        // without a streaming instance.
         let unused_port = free_ports(MAX_SHARDS);
         let mut ports = Vec::new();
         let mut urls = Vec::new();
@@ -328,8 +341,9 @@ impl Walk<'_> {
         let urls = urls.join(",");
 
         let mut args = args.to_vec();
-        // A command derives each shard's address from the one base port in its configuration. Shards that did not start together have
-        // different base ports, so the commands that contact them need the list of URLs.
+        // A command derives each shard's address from the one base port in its configuration.
+        // Shards that did not start together have different base ports, so the commands
+        // that contact them need the list of URLs.
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
             args.extend(["--url", &urls]);
         }
@@ -337,7 +351,8 @@ impl Walk<'_> {
         self.spawn(relay, &args, self.config_with_port(relay, self.server.port), ports[0])
     }
 
-    /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails if it has panicked.
+    /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails
+    /// if it has panicked.
     pub fn await_or_kill_command(
         &mut self,
         child: Instance,
@@ -375,7 +390,8 @@ impl Walk<'_> {
         Shard { index: self.rng.random_range(0..of), count: of }.name(relay)
     }
 
-    /// Starts missing instances, as a service manager would, and keeps the last six log lines of one that has exited.
+    /// Starts missing instances, as a service manager would, and keeps the last six log lines of
+    /// one that has exited.
     pub fn start_missing_instances(&mut self, relay: usize) -> Result {
         for mut instance in std::mem::take(&mut self.relays[relay].instances) {
             if instance.process.is_running() {

@@ -1,7 +1,8 @@
 //! Runs a chaos walk, adds its statistics to the final report, and saves the evidence if it fails.
 //!
-//! A *walk* is one seeded run of random actions. An *obligation* is one relay's duty to deliver one event. It has an
-//! *exemption* if the event need not arrive, or if later events of its key may overtake it.
+//! A *walk* is one seeded run of random actions. An *obligation* is one relay's duty to deliver one
+//! event. It has an *exemption* if the event need not arrive, or if later events of its key may
+//! overtake it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,9 +49,10 @@ impl Totals {
             return;
         }
 
-        // `delivered_to_sinks` has one entry per delivery. The first counts as "delivered", and all further ones as duplicates or resends.
-        // `was_late` means that the first delivery followed a later event of the same key.
-        // Each flag below adds 1 or 0, so that the report also lists the counters that stay at zero.
+        // `delivered_to_sinks` has one entry per delivery. The first counts as "delivered", and all
+        // further ones as duplicates or resends. `was_late` means that the first delivery
+        // followed a later event of the same key. Each flag below adds 1 or 0, so that the
+        // report also lists the counters that stay at zero.
         for obligation in event.obligations.values() {
             let deliveries = obligation.delivered_to_sinks.len();
             self.add("events per relay", "delivered", deliveries.min(1));
@@ -100,7 +102,8 @@ pub fn run_walk(
     // `old_binary` is an earlier release that the walk upgrades from and rolls back to.
     let old_binary_variable =
         options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
-    // `required_env` returns an error if the variable is not set. The command that repeats the walk then omits the variable.
+    // `required_env` returns an error if the variable is not set. The command that repeats the walk
+    // then omits the variable.
     let database_variable =
         required_env("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let report = format!(

@@ -1,10 +1,12 @@
-//! Follows the resends in a chaos walk, and checks that each key or table that they list as incomplete has a reason.
+//! Follows the resends in a chaos walk, and checks that each key or table that they list as
+//! incomplete has a reason.
 //!
-//! Such a reason is a *disturbance*: something that the walk has done and that can keep a resend from completing a key.
-//! An *entry* is one item in a relay's list of incomplete keys and tables. Its *subject* is the table, key and destination that it names.
+//! Such a reason is a *disturbance*: something that the walk has done and that can keep a resend
+//! from completing a key. An *entry* is one item in a relay's list of incomplete keys and tables.
+//! Its *subject* is the table, key and destination that it names.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
-//! the walk's own list of the events that it has written.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by
+//! index. The *ledger* is the walk's own list of the events that it has written.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +23,12 @@ use crate::relay::Instance;
 use crate::table::Table;
 use crate::walk::Walk;
 
-/// An ordering key consists of the aggregate type, which is always `order`, and the key in the ledger.
+/// An ordering key consists of the aggregate type, which is always `order`, and the key in the
+/// ledger.
 const KEY_PREFIX: &str = "order/";
 
-/// The routes and tables on which a resend depends. A difference between two checks is a disturbance.
+/// The routes and tables on which a resend depends. A difference between two checks is a
+/// disturbance.
 #[derive(Default)]
 pub struct ResendSetup {
     routes: Value,
@@ -67,7 +71,8 @@ fn parse_entry(stored: &Value) -> Result<Entry> {
 }
 
 impl Walk<'_> {
-    /// Waits until all resends have ended, and then reads and checks the records that the brokers have received.
+    /// Waits until all resends have ended, and then reads and checks the records that the brokers
+    /// have received.
     pub fn await_resends(&mut self) -> Result {
         let deadline = Instant::now() + 2 * self.options.timeout;
         while self.has_unfinished_resend()? {
@@ -75,11 +80,13 @@ impl Walk<'_> {
                 return Err("stalled: a resend does not end".into());
             }
             for relay in self.live_relays() {
-                // Act as an operator: restart missing instances, apply the printed fixes and retry parked events.
+                // Act as an operator: restart missing instances, apply the printed fixes and retry
+                // parked events.
                 self.repair_relay(relay)?;
             }
             for relay in self.live_relays() {
-                // Without a selection of events, this command starts no resend, and only shows the progress of the current one.
+                // Without a selection of events, this command starts no resend, and only shows the
+                // progress of the current one.
                 let timeout_ms = 3000;
                 self.run_command(relay, &["resend", "--no-wait"], timeout_ms)?;
             }
@@ -115,22 +122,27 @@ impl Walk<'_> {
         subjects
     }
 
-    /// Fails if a relay has listed a key or a table although nothing has disturbed the resend in that way.
+    /// Fails if a relay has listed a key or a table although nothing has disturbed the resend in
+    /// that way.
     pub fn check_incomplete_lists(&mut self) -> Result {
-        // Skip the check if the walk also runs an earlier release (`old_binary`). That release keeps no such list, and can leave an
-        // unfinished resend to the current release without a record of its progress.
+        // Skip the check if the walk also runs an earlier release (`old_binary`). That release
+        // keeps no such list, and can leave an unfinished resend to the current release
+        // without a record of its progress.
         if self.options.old_binary.is_some() {
             return Ok(());
         }
         for relay in self.live_relays() {
-            // A relay named `r0` stores the list as JSON in an extra row of the state table, under the name `r0/keys/state`. The JSON is in
-            // the column `polled`, whether the relay polls or streams.
+            // A relay named `r0` stores the list as JSON in an extra row of the state table, under
+            // the name `r0/keys/state`. The JSON is in the column `polled`, whether the
+            // relay polls or streams.
             let sql =
                 format!("SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/keys/state'");
             let rows = self.sql.rows(&sql);
-            // Record the disturbances after the query, so that they include the reason for every entry that the query has read.
+            // Record the disturbances after the query, so that they include the reason for every
+            // entry that the query has read.
             self.sample_disturbances(relay);
-            // If a lock timeout or a missing state table has failed the query, a later call checks this relay.
+            // If a lock timeout or a missing state table has failed the query, a later call checks
+            // this relay.
             let Some(rows) = self.postpone_if_unreadable("incomplete keys", rows)? else {
                 continue;
             };
@@ -140,7 +152,8 @@ impl Walk<'_> {
             let stored: Vec<Value> =
                 if json.is_empty() { Vec::new() } else { serde_json::from_str(&json)? };
             let entries = stored.iter().map(parse_entry).collect::<Result<_>>()?;
-            // `incomplete` is the walk's record of the relay's disturbances. It rejects an entry that none of them explains.
+            // `incomplete` is the walk's record of the relay's disturbances. It rejects an entry
+            // that none of them explains.
             let new_entries = self.relays[relay].incomplete.update(entries).map_err(|entry| {
                 format!(
                     "unjustified: r{relay} lists an incomplete entry without a reason: {entry:?}"
@@ -152,7 +165,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Records the disturbances that are in effect now, and the changes to routes and tables since the previous call.
+    /// Records the disturbances that are in effect now, and the changes to routes and tables since
+    /// the previous call.
     fn sample_disturbances(&mut self, relay: usize) {
         let config = self.config(relay);
         let mut current = self.disturbances_of_keys(relay);
@@ -163,7 +177,8 @@ impl Walk<'_> {
             current.insert(Disturbance::SinkFailure);
         }
 
-        // A resend can pass between an instance with an outdated configuration and one with the current one.
+        // A resend can pass between an instance with an outdated configuration and one with the
+        // current one.
         let tables_of = |config: &Value| config["source"]["postgres"]["tables"].clone();
         for instance in &self.relays[relay].instances {
             if instance.config["routes"] != config["routes"] {
@@ -174,7 +189,8 @@ impl Walk<'_> {
             }
         }
 
-        // The description changes when the table is renamed, gets another shape, or is truncated or replaced.
+        // The description changes when the table is renamed, gets another shape, or is truncated or
+        // replaced.
         let describe = |table: &Table| {
             format!(
                 "{} {:?} {}",
@@ -201,7 +217,8 @@ impl Walk<'_> {
     fn disturbances_of_keys(&self, relay: usize) -> BTreeSet<Disturbance> {
         let mut disturbances = BTreeSet::new();
         for event in &self.events {
-            // The relay may reject these kinds because of their route, their size, a JSON Schema or an Avro schema version, respectively.
+            // The relay may reject these kinds because of their route, their size, a JSON Schema or
+            // an Avro schema version, respectively.
             if matches!(
                 event.kind,
                 Kind::Unrouted(_) | Kind::Oversized(_) | Kind::Invalid(_) | Kind::Versioned(_)

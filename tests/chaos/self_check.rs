@@ -1,15 +1,17 @@
-//! Tests the chaos test's own checks on fixed histories, before it relies on them. A check that cannot fail proves nothing.
+//! Tests the chaos test's own checks on fixed histories, before it relies on them. A check that
+//! cannot fail proves nothing.
 //!
-//! - [`Delays`] decides whether a fault *excuses* a record that arrives after a later event of its key. Its method
-//!   `record` returns that fault.
-//! - [`IncompleteList`] requires a *disturbance*, such as a cancellation, for each entry that a resend lists as
-//!   incomplete. `update` returns the number of new entries, or an unjustified one. `sample` records which disturbances
-//!   are in effect at a time.
+//! - [`Delays`] decides whether a fault *excuses* a record that arrives after a later event of its
+//!   key. Its method `record` returns that fault.
+//! - [`IncompleteList`] requires a *disturbance*, such as a cancellation, for each entry that a
+//!   resend lists as incomplete. `update` returns the number of new entries, or an unjustified one.
+//!   `sample` records which disturbances are in effect at a time.
 //!
 //! A key such as `t0k1` is key 1 of table 0.
-//! A process is *superseded* once another has taken over from it. An entry's *subject* is the table, key and destination that it
-//! lists as incomplete. If a resend makes an old event the last record of its key, the chaos test accepts that only if the relay's
-//! status shows a matching subject, which `find_excusing_subject` returns.
+//! A process is *superseded* once another has taken over from it. An entry's *subject* is the
+//! table, key and destination that it lists as incomplete. If a resend makes an old event the last
+//! record of its key, the chaos test accepts that only if the relay's status shows a matching
+//! subject, which `find_excusing_subject` returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +39,8 @@ pub fn run() {
     a_broken_query_does_not_postpone_a_check();
 }
 
-/// Builds a record of the key `t0k1` that relay 0 has sent to sink 0. Events and processes are numbered in the order of their creation.
+/// Builds a record of the key `t0k1` that relay 0 has sent to sink 0. Events and processes are
+/// numbered in the order of their creation.
 fn arrival(event: usize, process: usize) -> Arrival {
     Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process }
 }
@@ -51,7 +54,8 @@ fn fault_with_deliveries_by(cause: DelayCause, process: usize) -> Delays {
     delays
 }
 
-/// Process 1 is frozen while it sends event 1. Its record may arrive late only if process 2 has meanwhile delivered a later event.
+/// Process 1 is frozen while it sends event 1. Its record may arrive late only if process 2 has
+/// meanwhile delivered a later event.
 fn a_freeze_excuses_only_the_superseded_process() {
     let late = arrival(1, 1);
     assert_eq!(fault_with_deliveries_by(FREEZE, 2).record(&late), Some(FREEZE));
@@ -97,8 +101,9 @@ fn a_database_stall_excuses_only_a_superseded_process() {
     );
 }
 
-/// A request that hangs on the network link to a sink can arrive after its own retry. An earlier record of the same event counts as
-/// that retry. Event 1 has such a record here, and event 0 has none.
+/// A request that hangs on the network link to a sink can arrive after its own retry. An earlier
+/// record of the same event counts as that retry. Event 1 has such a record here, and event 0 has
+/// none.
 fn a_sink_stall_excuses_only_a_request_that_was_retried() {
     assert_eq!(fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
 
@@ -117,8 +122,8 @@ fn a_sink_stall_excuses_only_a_request_that_was_retried() {
 
 fn a_fault_excuses_nothing_that_came_after_it() {
     let time = Instant::now();
-    // The fault ends when `events` events have been written and process 1 is the newest. Event numbers start at 0, so event 1 exists
-    // by then only with a count of 2.
+    // The fault ends when `events` events have been written and process 1 is the newest. Event
+    // numbers start at 0, so event 1 exists by then only with a count of 2.
     let ended_with_event_count = |events| {
         let mut delays = fault_with_deliveries_by(SINK_STALL, 1);
         delays.end(SINK_STALL, FaultEnd { time, events, last_process: 1 });
@@ -147,7 +152,8 @@ fn at_second(number: u64) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + Duration::from_secs(number)
 }
 
-/// Builds an entry for a key of table 0, or for the whole table, from a resend that was requested at second 10.
+/// Builds an entry for a key of table 0, or for the whole table, from a resend that was requested
+/// at second 10.
 fn entry(key: Option<&str>, cause: &str) -> Entry {
     let subject = Subject { table: Some(0), key: key.map(str::to_owned), destination: None };
     Entry { subject, cause: cause.to_owned(), asked_at: at_second(10) }
@@ -156,7 +162,8 @@ fn entry(key: Option<&str>, cause: &str) -> Entry {
 /// Returns an empty list for which `disturbance` was last in effect at `time`.
 fn disturbed_at(time: OffsetDateTime, disturbance: Disturbance) -> IncompleteList {
     let mut list = IncompleteList::default();
-    // A momentary disturbance gets the time of the next sample. The empty set says that no lasting disturbance is in effect.
+    // A momentary disturbance gets the time of the next sample. The empty set says that no lasting
+    // disturbance is in effect.
     list.record_disturbance(disturbance);
     list.sample(BTreeSet::new(), time);
     list
@@ -185,7 +192,8 @@ fn an_entry_needs_a_disturbance_during_its_resend() {
     assert!(list.update(vec![entry(None, "canceled")]).is_err(), "an earlier resend was canceled");
 
     let mut list = IncompleteList::default();
-    // A sampled disturbance counts as lasting until the next sample, so this one overlaps the resend that began at second 10.
+    // A sampled disturbance counts as lasting until the next sample, so this one overlaps the
+    // resend that began at second 10.
     list.sample(BTreeSet::from([Disturbance::RouteChange]), at_second(9));
     list.sample(BTreeSet::new(), at_second(11));
     assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");
@@ -254,10 +262,12 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
     );
 }
 
-/// A check whose query fails may wait for the test's next step, but only after an error that a fault can cause.
+/// A check whose query fails may wait for the test's next step, but only after an error that a
+/// fault can cause.
 fn a_broken_query_does_not_postpone_a_check() {
-    // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and `undefined_column` (42703).
-    // A table in the schema `pgoutbox` may be missing after an interrupted `pgoutbox drop`.
+    // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and
+    // `undefined_column` (42703). A table in the schema `pgoutbox` may be missing after an
+    // interrupted `pgoutbox drop`.
     let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");
     assert!(reason_to_postpone(&error("public.outbox_0", "55P03")).is_some());
     assert!(reason_to_postpone(&error("pgoutbox.parked", "42P01")).is_some());

@@ -1,6 +1,7 @@
 //! Describes the variants of an outbox table in the chaos test, and generates their DDL.
 //!
-//! A *walk* is one seeded run of random actions. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. A *tenant* is a table that matches the pattern
+//! `tenant_*.outbox`.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +60,8 @@ impl EventColumn {
     }
 }
 
-/// The columns and layout that vary between outbox tables. This is unrelated to the relay's own type `Shape`.
+/// The columns and layout that vary between outbox tables. This is unrelated to the relay's own
+/// type `Shape`.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// Whether the table has the column `xid`, with the ID of the inserting transaction.
@@ -68,7 +70,8 @@ pub struct Shape {
     pub seq: bool,
     pub mark: StatusColumn,
     pub ids: IdKind,
-    /// The column with the insertion time. Any name but `created_at` is configured as `retention.column`.
+    /// The column with the insertion time. Any name but `created_at` is configured as
+    /// `retention.column`.
     pub time_column: &'static str,
     /// Whether the rows that predate `init` have NULL in `xid` and `seq`.
     pub nulls: bool,
@@ -76,8 +79,9 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Draws a shape, which is pollable if `polled` is set. `for_old_binary` says that the walk also runs an earlier release
-    /// of pgoutbox, so the shapes on which released versions lose events are avoided.
+    /// Draws a shape, which is pollable if `polled` is set. `for_old_binary` says that the walk
+    /// also runs an earlier release of pgoutbox, so the shapes on which released versions lose
+    /// events are avoided.
     pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
         // A choice that is listed several times is that much more likely.
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
@@ -101,8 +105,9 @@ impl Shape {
             seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
             ids: if for_old_binary { IdKind::Uuid } else { ids },
-            // The relay sends an updated row with a NULL `xid` again, unless the time column is named `created_at`. A table with such
-            // rows therefore always uses that name.
+            // The relay sends an updated row with a NULL `xid` again, unless the time column is
+            // named `created_at`. A table with such rows therefore always uses that
+            // name.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
             layout: layouts[rng.random_range(0..layout_count)],
@@ -128,13 +133,15 @@ pub struct Table {
     pub shape: Shape,
     /// The number of partitions or inheritance children, not counting the default partition.
     pub children: usize,
-    /// Whether the sequence of `seq` has a `CACHE`, so that its values do not follow insertion order.
+    /// Whether the sequence of `seq` has a `CACHE`, so that its values do not follow insertion
+    /// order.
     pub has_cached_sequence: bool,
     /// How many events the walk had written when the table was created or last truncated.
     pub events_before_creation_or_truncation: usize,
     /// How many events the walk had written when the table or its schema was last renamed, or 0.
     pub events_before_rename: usize,
-    /// Whether the relays are certain to have seen the table's columns, through `init` or at a settle point.
+    /// Whether the relays are certain to have seen the table's columns, through `init` or at a
+    /// settle point.
     pub is_known_to_relays: bool,
     /// The current names of the columns that have been renamed or replaced.
     pub new_column_names: BTreeMap<EventColumn, String>,
@@ -143,8 +150,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Returns the index of the table that has or had this name. The index is the first number in a name, such as the 2 in
-    /// `public.outbox_2` or `tenant_2_17.outbox`.
+    /// Returns the index of the table that has or had this name. The index is the first number in a
+    /// name, such as the 2 in `public.outbox_2` or `tenant_2_17.outbox`.
     pub fn index_from_name(name: &str) -> Option<usize> {
         name.split(['_', '.']).find_map(|word| word.parse().ok())
     }
@@ -159,14 +166,15 @@ impl Table {
 
     /// Returns the DDL of the table. With `is_backdated`, new rows look ten minutes old.
     ///
-    /// The column `part` selects the partition, `note` exists for actions to change, `trace` is a W3C trace context, and
-    /// `record_time` is the timestamp of the Kafka record.
+    /// The column `part` selects the partition, `note` exists for actions to change, `trace` is a
+    /// W3C trace context, and `record_time` is the timestamp of the Kafka record.
     pub fn create_sql(&self, is_backdated: bool) -> String {
         let Self { name, shape, .. } = self;
         let id = if shape.ids == IdKind::Uuid { "uuid" } else { "bigint" };
         let time = shape.time_column;
-        // Backdated rows are older than the test's retention period of one minute. They also precede the receipt horizon, and so need no
-        // receipt. Retention may therefore delete them as soon as they are processed.
+        // Backdated rows are older than the test's retention period of one minute. They also
+        // precede the receipt horizon, and so need no receipt. Retention may therefore
+        // delete them as soon as they are processed.
         let age = if is_backdated { "10 min" } else { "0" };
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
@@ -224,7 +232,8 @@ impl Table {
         format!("{schema}.child_{}_0", self.index)
     }
 
-    /// Returns the name of a partition or an inheritance child. They count from 1, and 0 is the default partition.
+    /// Returns the name of a partition or an inheritance child. They count from 1, and 0 is the
+    /// default partition.
     pub fn child_name(&self, number: usize) -> String {
         format!("public.child_{}_{number}", self.index)
     }

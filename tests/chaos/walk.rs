@@ -1,12 +1,13 @@
-//! Holds the state of one chaos walk, and runs its main loop. Each *step* draws an action, such as a fault or a
-//! command, lets the relays work, and checks the guarantees.
+//! Holds the state of one chaos walk, and runs its main loop. Each *step* draws an action, such as
+//! a fault or a command, lets the relays work, and checks the guarantees.
 //!
-//! A *walk* is one seeded run of random actions. The *ledger* is the walk's own list of the events that it has written.
-//! At a *settle point*, all faults end, the current configuration is deployed, and every event must be delivered or
-//! skipped. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. The *ledger* is the walk's own list of the events
+//! that it has written. At a *settle point*, all faults end, the current configuration is deployed,
+//! and every event must be delivered or skipped. A *tenant* is a table that matches the pattern
+//! `tenant_*.outbox`.
 //!
-//! The *old binary* is the earlier release that `CHAOS_OLD_BIN` names, if any. A *source* of events is a table or the
-//! logical messages.
+//! The *old binary* is the earlier release that `CHAOS_OLD_BIN` names, if any. A *source* of events
+//! is a table or the logical messages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ use crate::report::Totals;
 use crate::table::{Shape, Table};
 
 const ACTIONS_PER_SETTLE_POINT: u64 = 25;
-/// A drawn action may be impossible, so a walk makes up to this many draws for each action that it should perform.
+/// A drawn action may be impossible, so a walk makes up to this many draws for each action that it
+/// should perform.
 const MAX_DRAWS_PER_ACTION: u64 = 50;
 /// After this many steps, the oldest key of each source is replaced with a new one.
 const STEPS_PER_RETIRED_KEY: u64 = 4;
@@ -59,13 +61,15 @@ pub struct Scenario {
     pub is_recoverable: bool,
     /// Whether the relays delete processed rows in the background.
     pub retention: bool,
-    /// The database's configuration, such as its default isolation level and whether it has a pooler.
+    /// The database's configuration, such as its default isolation level and whether it has a
+    /// pooler.
     pub database: Database,
 }
 
 pub struct Walk<'a> {
     pub options: &'a Options,
-    /// The initialized PostgreSQL clusters, one per version, which the walk copies instead of running `initdb`.
+    /// The initialized PostgreSQL clusters, one per version, which the walk copies instead of
+    /// running `initdb`.
     pub templates: &'a ClusterTemplates,
     pub scenario: Scenario,
     pub rng: StdRng,
@@ -73,22 +77,24 @@ pub struct Walk<'a> {
     pub tables: Vec<Table>,
     /// The ledger.
     pub events: Vec<Event>,
-    /// The ledger indexes, or *numbers*, of the scheduled events that actions may still reschedule or cancel.
+    /// The ledger indexes, or *numbers*, of the scheduled events that actions may still reschedule
+    /// or cancel.
     pub scheduled: Vec<usize>,
     /// The highest event number that has been delivered, by relay, sink and key.
     pub newest_delivered: BTreeMap<KeyAtSink, usize>,
-    /// The record that each sink has received last for each relay and key. A settle point checks that it is the key's newest event, and
-    /// then clears this map.
+    /// The record that each sink has received last for each relay and key. A settle point checks
+    /// that it is the key's newest event, and then clears this map.
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
     /// The recent faults that can explain a late record.
     pub delays: Delays,
-    /// How many keys of each source get no more events. Keys are retired because a further event would hide that a relay has wrongly
-    /// sent an old event as a key's last record.
+    /// How many keys of each source get no more events. Keys are retired because a further event
+    /// would hide that a relay has wrongly sent an old event as a key's last record.
     pub retired_keys: usize,
     /// The active faults, each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,
-    /// The version of the relays' configuration. The walk writes some events that have no route, are too large or violate a schema.
-    /// Incrementing the generation relaxes the settings enough to deliver those events.
+    /// The version of the relays' configuration. The walk writes some events that have no route,
+    /// are too large or violate a schema. Incrementing the generation relaxes the settings
+    /// enough to deliver those events.
     pub generation: usize,
     pub schema_registry: MockRegistry,
     pub span_collector: MockCollector,
@@ -127,25 +133,28 @@ impl<'a> Walk<'a> {
         logs: PathBuf,
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
-        // Any five consecutive seeds cover every kind of sink, and ten do so both with polling and with WAL streaming.
-        // The old binary supports only Kafka and RabbitMQ.
+        // Any five consecutive seeds cover every kind of sink, and ten do so both with polling and
+        // with WAL streaming. The old binary supports only Kafka and RabbitMQ.
         let sink_kinds = if options.old_binary.is_some() { 2 } else { Broker::ALL.len() as u64 };
         let broker = |n: u64| Broker::ALL[(n % sink_kinds) as usize];
         let scenario = Scenario {
-            // The mode alternates with the sink. Adding the number of full cycles through the sinks gives each sink the other mode in
-            // the next cycle.
+            // The mode alternates with the sink. Adding the number of full cycles through the sinks
+            // gives each sink the other mode in the next cycle.
             polls: (seed % sink_kinds + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
-            // Every third seed turns merging off, unless the walk runs an earlier release, which does not know the setting.
+            // Every third seed turns merging off, unless the walk runs an earlier release, which
+            // does not know the setting.
             merges_requests: seed % 3 != 1 || options.old_binary.is_some(),
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
-            // Every third seed is recoverable. That rules out logical messages, which cannot be read from a table after a slot is lost.
+            // Every third seed is recoverable. That rules out logical messages, which cannot be
+            // read from a table after a slot is lost.
             messages: rng.random_bool(0.5) && !seed.is_multiple_of(3),
             is_recoverable: seed.is_multiple_of(3),
             retention: rng.random_bool(0.3),
-            // The variable `CHAOS_DATABASE` can fix the database's configuration. A random configuration comes from a separate generator,
-            // seeded with the inverted seed, so that setting the variable does not shift the walk's other random choices.
+            // The variable `CHAOS_DATABASE` can fix the database's configuration. A random
+            // configuration comes from a separate generator, seeded with the inverted
+            // seed, so that setting the variable does not shift the walk's other random choices.
             database: (options.database.clone())
                 .unwrap_or_else(|| Database::random(&mut StdRng::seed_from_u64(!seed))),
         };
@@ -217,7 +226,8 @@ impl<'a> Walk<'a> {
             let is_allowed = !self.runs_old_binary || action.suits_old_binary();
             let is_performed = is_allowed && self.perform(action)?;
             if !is_performed {
-                // A relay that is down can make every enabled action impossible, so sometimes end all faults.
+                // A relay that is down can make every enabled action impossible, so sometimes end
+                // all faults.
                 if self.rng.random_bool(0.05) {
                     let last_possible_step = u64::MAX;
                     self.end_faults_due_by(last_possible_step)?;
@@ -248,7 +258,8 @@ impl<'a> Walk<'a> {
         for index in 0..table_count {
             let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
             if self.scenario.is_recoverable {
-                // A recovery needs a transaction ID column and a serial column that orders the rows.
+                // A recovery needs a transaction ID column and a serial column that orders the
+                // rows.
                 shape.xid = true;
                 shape.seq = true;
             }
@@ -263,14 +274,16 @@ impl<'a> Walk<'a> {
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
-        // If there is a table for scheduled events, this drops its copy of the outbox column `note`. Later actions change that column's
-        // type only in the outbox, so the two tables would no longer match.
+        // If there is a table for scheduled events, this drops its copy of the outbox column
+        // `note`. Later actions change that column's type only in the outbox, so the two
+        // tables would no longer match.
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
     }
 
-    /// Performs an action on a random relay. Returns false if it was impossible, and then does not count the step.
+    /// Performs an action on a random relay. Returns false if it was impossible, and then does not
+    /// count the step.
     fn perform(&mut self, action: &Action) -> Result<bool> {
         let index = self.pick(&self.live_relays()).ok_or("no relay is left")?;
         let relay = &self.relays[index];
@@ -310,7 +323,8 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    /// Ends the faults that are due, restarts missing instances, and usually applies the fixes that the relays report.
+    /// Ends the faults that are due, restarts missing instances, and usually applies the fixes that
+    /// the relays report.
     pub fn let_relays_work(&mut self) -> Result {
         // Half of the time, the application commits a few more events.
         if self.rng.random() {
@@ -359,7 +373,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Returns the indexes of the relays that `pgoutbox drop` has not removed, whether or not they are running.
+    /// Returns the indexes of the relays that `pgoutbox drop` has not removed, whether or not they
+    /// are running.
     pub fn live_relays(&self) -> Vec<usize> {
         (0..self.relays.len()).filter(|&relay| !self.relays[relay].dropped).collect()
     }

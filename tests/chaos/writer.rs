@@ -1,9 +1,11 @@
-//! Plays the application in a chaos test: writes events to PostgreSQL, and records them in the ledger.
+//! Plays the application in a chaos test: writes events to PostgreSQL, and records them in the
+//! ledger.
 //!
-//! A *walk* is one random sequence of actions and faults. Its *ledger*, `Walk::events`, is the test's own list of
-//! events, against which the deliveries are checked. An event's *source* is the index of its outbox table, or `None`
-//! for a logical decoding message. Its [`Kind`] says what is special about it, such as a NULL key, or a row that is deleted
-//! in the transaction that inserts it. A table's `shape` is the variant of its schema: its kind of ID, columns and partitioning.
+//! A *walk* is one random sequence of actions and faults. Its *ledger*, `Walk::events`, is the
+//! test's own list of events, against which the deliveries are checked. An event's *source* is the
+//! index of its outbox table, or `None` for a logical decoding message. Its [`Kind`] says what is
+//! special about it, such as a NULL key, or a row that is deleted in the transaction that inserts
+//! it. A table's `shape` is the variant of its schema: its kind of ID, columns and partitioning.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,8 @@ use crate::walk::Walk;
 
 /// How many ordering keys of a source receive new events at any time.
 pub const KEYS_PER_SOURCE: usize = 4;
-/// Events alternate between old and recent Kafka timestamps, in runs of this length. [`record_time_sql`] explains why.
+/// Events alternate between old and recent Kafka timestamps, in runs of this length.
+/// [`record_time_sql`] explains why.
 const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
 
 /// Statements that have yet to commit, and the events that they write.
@@ -42,12 +45,13 @@ impl Walk<'_> {
         sources
     }
 
-    /// Adds an event to the batch and the ledger, unless its table is unavailable or an open transaction holds its key.
+    /// Adds an event to the batch and the ledger, unless its table is unavailable or an open
+    /// transaction holds its key.
     pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
         // The key `t0k3` is key 3 of table 0, and `mk3` is key 3 of the logical messages.
         let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
-        // The walk moves on to new keys over time, so the first `retired_keys` numbers get no more events.
-        // A scheduled event has a key of its own.
+        // The walk moves on to new keys over time, so the first `retired_keys` numbers get no more
+        // events. A scheduled event has a key of its own.
         let key_number = self.retired_keys + self.rng.random_range(0..KEYS_PER_SOURCE);
         let key = format!("{prefix}k{key_number}");
         let key =
@@ -85,11 +89,13 @@ impl Walk<'_> {
             source,
             key,
             kind,
-            // The checks of order need to know whether the table has the serial column `seq`, and whether its sequence has a `CACHE`.
+            // The checks of order need to know whether the table has the serial column `seq`, and
+            // whether its sequence has a `CACHE`.
             has_sequence: table.is_some_and(|table| table.shape.seq),
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             outcome: Outcome::Uncommitted,
-            // `due` is set once an action gives a scheduled event its delivery time, and `obligations` is filled by `record_commit`.
+            // `due` is set once an action gives a scheduled event its delivery time, and
+            // `obligations` is filled by `record_commit`.
             due: None,
             history: vec![format!("written {}", self.step_and_time())],
             obligations: BTreeMap::new(),
@@ -116,14 +122,16 @@ impl Walk<'_> {
             format!("id, {key_column}, event_type, {payload_column}, {trace_column}, part");
         let trace = event.traceparent();
 
-        // The event is scheduled for after the end of the walk, until an action gives it an earlier time.
+        // The event is scheduled for after the end of the walk, until an action gives it an earlier
+        // time.
         if event.kind == Kind::Scheduled {
             return format!(
                 "INSERT INTO {SCHEDULE_TABLE} ({columns}, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', '{trace}', 0, now() + '1 day');"
             );
         }
 
-        // The column `part` selects a partition. With inheritance, the insert must name the child, and 0 is the parent.
+        // The column `part` selects a partition. With inheritance, the insert must name the child,
+        // and 0 is the parent.
         let part = self.rng.random_range(0..=table.children);
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child_name(part) } else { table.name.clone() };
@@ -150,7 +158,8 @@ impl Walk<'_> {
             // Each unusual kind has a chance of 1 in 16.
             let mut kind =
                 unusual.get(self.rng.random_range(0..16)).copied().unwrap_or(Kind::Plain);
-            // SQS accepts no empty message, so such an event would stay parked under every configuration.
+            // SQS accepts no empty message, so such an event would stay parked under every
+            // configuration.
             if kind == Kind::NullPayload && self.scenario.sinks.contains(&Broker::Sqs) {
                 kind = Kind::Plain;
             }
@@ -159,11 +168,13 @@ impl Walk<'_> {
         batch
     }
 
-    /// Runs `sql` on the application's connection, and returns whether it succeeded. The only tolerated failure is a lock
-    /// timeout while a relay is frozen or cut off from PostgreSQL. Any other is returned as an error.
+    /// Runs `sql` on the application's connection, and returns whether it succeeded. The only
+    /// tolerated failure is a lock timeout while a relay is frozen or cut off from PostgreSQL.
+    /// Any other is returned as an error.
     ///
-    /// The error blames the relay for disturbing the application, because the test's other SQL sessions cannot: they hold no lock that
-    /// this connection needs, and cause no serialization failure, since they override the database's default isolation level.
+    /// The error blames the relay for disturbing the application, because the test's other SQL
+    /// sessions cannot: they hold no lock that this connection needs, and cause no
+    /// serialization failure, since they override the database's default isolation level.
     pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
         let Err(error) = self.application.execute(sql) else { return Ok(true) };
         self.application.execute("ROLLBACK")?;
@@ -200,7 +211,8 @@ impl Walk<'_> {
         self.commit(&batch)
     }
 
-    /// Records that the events with these ledger indexes are committed, so every live relay has the duty to deliver them.
+    /// Records that the events with these ledger indexes are committed, so every live relay has the
+    /// duty to deliver them.
     pub fn record_commit(&mut self, events: &[usize]) {
         let now = self.step_and_time();
         let relays = self.live_relays();
@@ -209,10 +221,13 @@ impl Walk<'_> {
             event.outcome = Outcome::Committed;
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
-                // An obligation records that this relay must deliver the event, and later what it has delivered.
+                // An obligation records that this relay must deliver the event, and later what it
+                // has delivered.
                 event.obligations.insert(relay, Obligation::default());
-                // A relay has an *exposure* while it may read this source's events from the table, or while its slot may miss them. It then
-                // guarantees less: a row that is deleted at once can be lost, for example. Exempt the event from the affected checks.
+                // A relay has an *exposure* while it may read this source's events from the table,
+                // or while its slot may miss them. It then guarantees less: a row
+                // that is deleted at once can be lost, for example. Exempt the event from the
+                // affected checks.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
                     event.grant_exemptions(relay, exposure);
                 }
@@ -221,10 +236,12 @@ impl Walk<'_> {
     }
 }
 
-/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit time.
+/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit
+/// time.
 ///
-/// The test's broker forgets an idempotent producer whose last record has a timestamp more than two hours ago. The old timestamps
-/// provoke that, to test that the relay loses no records when it happens.
+/// The test's broker forgets an idempotent producer whose last record has a timestamp more than two
+/// hours ago. The old timestamps provoke that, to test that the relay loses no records when it
+/// happens.
 fn record_time_sql(event: &Event) -> &'static str {
     let phase = event.number / EVENTS_PER_TIMESTAMP_PHASE;
     if phase.is_multiple_of(2) { "now() - interval '3 hours'" } else { "NULL" }

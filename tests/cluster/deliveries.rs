@@ -1,4 +1,5 @@
-//! Records the events that an independent consumer has read, so that the cluster test can compare them with the outbox.
+//! Records the events that an independent consumer has read, so that the cluster test can compare
+//! them with the outbox.
 //!
 //! The test numbers its events in commit order, and an event's payload is its number.
 
@@ -51,7 +52,8 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Creates a destination for the stdout sink. Its consumer follows `path`, to which all relay instances append their output.
+    /// Creates a destination for the stdout sink. Its consumer follows `path`, to which all relay
+    /// instances append their output.
     pub fn stdout(path: &Path) -> Result<Self> {
         File::create(path)?;
         let mut file = BufReader::new(File::open(path)?);
@@ -81,7 +83,8 @@ impl Destination {
 pub struct Deliveries(Arc<Mutex<Vec<(u64, Instant)>>>);
 
 impl Deliveries {
-    /// Records the arrival of a message. A payload that is not a number is recorded as 0, which no event has.
+    /// Records the arrival of a message. A payload that is not a number is recorded as 0, which no
+    /// event has.
     pub fn record(&self, payload: &[u8]) {
         let number = serde_json::from_slice(payload).unwrap_or(0);
         self.0.lock().push((number, Instant::now()));

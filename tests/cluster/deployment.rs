@@ -1,8 +1,9 @@
-//! Runs an active and a standby relay instance under write load, and checks their health and their deliveries.
+//! Runs an active and a standby relay instance under write load, and checks their health and their
+//! deliveries.
 //!
-//! Each *phase* of the cluster test injects a fault into a [`Deployment`]. Events are numbered in commit order.
-//! `wait_until` and `expect_within` take a timeout in seconds. The former returns an error, whereas the `expect_`
-//! functions record a failure and let the run continue.
+//! Each *phase* of the cluster test injects a fault into a [`Deployment`]. Events are numbered in
+//! commit order. `wait_until` and `expect_within` take a timeout in seconds. The former returns an
+//! error, whereas the `expect_` functions record a failure and let the run continue.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +22,8 @@ use crate::{Result, sql};
 
 pub const SLOT_NOT_SYNCHRONIZED_ALERT: &str = "PgoutboxSlotNotSynchronized";
 
-/// This alert counts the last minute's failures, so it outlasts a phase and the health check ignores it.
+/// This alert counts the last minute's failures, so it outlasts a phase and the health check
+/// ignores it.
 const PUBLISH_ERRORS_ALERT: &str = "PgoutboxPublishErrors";
 
 pub struct Deployment<'a> {
@@ -83,9 +85,11 @@ impl<'a> Deployment<'a> {
         Ok(active)
     }
 
-    /// Expects new events to arrive within `seconds`. `when` describes the situation in the failure message.
+    /// Expects new events to arrive within `seconds`. `when` describes the situation in the failure
+    /// message.
     pub fn expect_delivery(&self, when: &str, seconds: u64) {
-        // The writer cycles through `KEY_COUNT` keys and rolls some events back. After two cycles, every key has a new committed event.
+        // The writer cycles through `KEY_COUNT` keys and rolls some events back. After two cycles,
+        // every key has a new committed event.
         let from = next_event_number() + 2 * KEY_COUNT;
         let what = format!("a delivery {when}");
         expect_within(&what, seconds, || self.destination.deliveries.first_arrival_from(from));
@@ -104,13 +108,15 @@ impl<'a> Deployment<'a> {
         });
     }
 
-    /// Compares the deliveries since the last comparison with the table, and records a failure for missing, reordered or rolled-back
-    /// events. Returns how many delivered events have no row, which can happen when a failover loses their transactions.
+    /// Compares the deliveries since the last comparison with the table, and records a failure for
+    /// missing, reordered or rolled-back events. Returns how many delivered events have no row,
+    /// which can happen when a failover loses their transactions.
     pub fn compare_deliveries(&mut self) -> Result<usize> {
         let range = self.first_event..next_event_number();
         self.first_event = range.end;
-        // Read the numbers of the committed events in the range, which are their payloads. There is only one writer, so every
-        // transaction in the range has ended once a later event is visible.
+        // Read the numbers of the committed events in the range, which are their payloads. There is
+        // only one writer, so every transaction in the range has ended once a later event
+        // is visible.
         let rows = wait_until("a commit", 60, || {
             let query = format!("SELECT payload FROM outbox WHERE payload::int >= {}", range.start);
             let rows = sql::column(self.cluster.primary().port, &query)?;
@@ -129,8 +135,9 @@ impl<'a> Deployment<'a> {
         let is_complete =
             |destination: &Destination| ensure_no_events("missing", &compare(destination).missing);
         let mut result = wait_until("every committed event", 60, || is_complete(destination));
-        // The test's consumer can stall after a broker outage, so an event is lost only if a new consumer does not find it either.
-        // `new_consumer` is the function that starts one, if the destination can be read again.
+        // The test's consumer can stall after a broker outage, so an event is lost only if a new
+        // consumer does not find it either. `new_consumer` is the function that starts one,
+        // if the destination can be read again.
         if let (Err(error), Some(reread)) = (&result, &destination.new_consumer) {
             print_progress(&format!("{error}; reading the topic again with a new consumer"));
             let (deliveries, consumer) = reread()?;
@@ -155,7 +162,8 @@ impl<'a> Deployment<'a> {
         Ok(without_row.len())
     }
 
-    /// Checks the health and the deliveries after a phase in which the database cannot have lost a transaction.
+    /// Checks the health and the deliveries after a phase in which the database cannot have lost a
+    /// transaction.
     pub fn check_health_and_deliveries(&mut self) -> Result {
         self.expect_health();
         if self.compare_deliveries()? > 0 {
@@ -174,10 +182,11 @@ fn ensure_no_events(what: &str, events: &[u64]) -> Result {
     )
 }
 
-/// Builds the relays' configuration, with lower thresholds for the default alerts that the phases expect.
-/// If the binary rejects an alert rule, this records a failure and leaves the rule out.
+/// Builds the relays' configuration, with lower thresholds for the default alerts that the phases
+/// expect. If the binary rejects an alert rule, this records a failure and leaves the rule out.
 fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result<Value> {
-    // Each rule is named after its metric. It fires once its condition has held `for` that long, and resolves after `clear_after`.
+    // Each rule is named after its metric. It fires once its condition has held `for` that long,
+    // and resolves after `clear_after`.
     let rules = [
         json!({"relay_active": {"for": "3s", "clear_after": "1s"}}),
         json!({"seconds_since_delivery": {"above": "15s", "clear": "1s", "clear_after": "1s"}}),

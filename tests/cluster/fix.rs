@@ -1,4 +1,5 @@
-//! Finds a fix in the output of `pgoutbox check`, and applies it as printed, to prove that it works on a Patroni cluster.
+//! Finds a fix in the output of `pgoutbox check`, and applies it as printed, to prove that it works
+//! on a Patroni cluster.
 
 use regex::Regex;
 use serde_json::Value;
@@ -39,7 +40,8 @@ impl Fix {
         Ok(())
     }
 
-    /// Writes the value that the fix gives for `setting` to the primary's `patroni.yml`, and runs the fix's reload command.
+    /// Writes the value that the fix gives for `setting` to the primary's `patroni.yml`, and runs
+    /// the fix's reload command.
     pub fn apply_to_primary_config(&self, cluster: &Patroni, setting: &str) -> Result {
         let required_phrases = ["postgresql.parameters", "file", "`patronictl reload"];
         let has_instructions = required_phrases.iter().all(|text| self.0.contains(text));

@@ -1,4 +1,5 @@
-//! Runs three Kafka brokers for the cluster test, with a topic that has three replicas, and a consumer of that topic.
+//! Runs three Kafka brokers for the cluster test, with a topic that has three replicas, and a
+//! consumer of that topic.
 
 use std::process::Command;
 use std::time::Duration;
@@ -59,7 +60,8 @@ impl Brokers for Kafka {
         Ok(cluster)
     }
 
-    /// Returns the relays' sink and route for the topic, with a running consumer and a way to read the topic again.
+    /// Returns the relays' sink and route for the topic, with a running consumer and a way to read
+    /// the topic again.
     fn destination(&self) -> Result<Destination> {
         let sink = json!({"kafka": {"brokers": self.bootstrap_servers}});
         let route = json!({"topic": TOPIC});
@@ -115,7 +117,8 @@ impl Kafka {
     }
 }
 
-/// Starts a task that reads the topic from its first offset. Returns the shared record of its messages, and the task.
+/// Starts a task that reads the topic from its first offset. Returns the shared record of its
+/// messages, and the task.
 fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
     config.set("group.id", TOPIC).set("enable.auto.commit", "false");
     let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;
@@ -139,14 +142,16 @@ fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
     Ok((deliveries, task))
 }
 
-/// Builds the command that runs a Kafka class. `KAFKA_ARGUMENTS` names a file with further JVM arguments.
+/// Builds the command that runs a Kafka class. `KAFKA_ARGUMENTS` names a file with further JVM
+/// arguments.
 fn java(node: &Server, class: &str) -> Result<Command> {
     let mut java = node.command(env_variable("JAVA")?);
     java.args(["-Xmx300m", &format!("@{}", env_variable("KAFKA_ARGUMENTS")?), class]);
     Ok(java)
 }
 
-/// Returns the `server.properties` of a broker. Broker 3 is also the controller, at the address `controller`.
+/// Returns the `server.properties` of a broker. Broker 3 is also the controller, at the address
+/// `controller`.
 fn properties(id: u8, address: &str, controller: &str) -> String {
     let (role, listener) = match id {
         3 => (",controller", format!(",CONTROLLER://{controller}")),

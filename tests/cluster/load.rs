@@ -1,7 +1,8 @@
-//! Plays the application in the cluster test, and compares the rows that it has written with the deliveries.
+//! Plays the application in the cluster test, and compares the rows that it has written with the
+//! deliveries.
 //!
-//! A single writer inserts consecutively numbered events, and rolls back every tenth transaction. An event's payload is
-//! its number, and its ordering key is that number modulo [`KEY_COUNT`].
+//! A single writer inserts consecutively numbered events, and rolls back every tenth transaction.
+//! An event's payload is its number, and its ordering key is that number modulo [`KEY_COUNT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,9 +19,10 @@ pub const KEY_COUNT: u64 = 13;
 const EVENTS_PER_TRANSACTION: u64 = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(80);
 
-/// The number of the next event. Numbers are never reused, and with one writer their order is the commit order.
-/// No event may have the number 0, which the consumers record for an unreadable payload. Numbering starts one whole transaction later,
-/// so that dividing a number by [`EVENTS_PER_TRANSACTION`] identifies its transaction.
+/// The number of the next event. Numbers are never reused, and with one writer their order is the
+/// commit order. No event may have the number 0, which the consumers record for an unreadable
+/// payload. Numbering starts one whole transaction later, so that dividing a number by
+/// [`EVENTS_PER_TRANSACTION`] identifies its transaction.
 static NEXT_EVENT_NUMBER: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
 /// The writer does not pause between transactions until it has reached this number.
@@ -81,8 +83,8 @@ impl Load {
         Self { port, _writer: writer }
     }
 
-    /// Watches a standby, and moves the writer to it as soon as it is promoted. The time from the promotion to the first delivery then
-    /// measures the relay's delay, and not the writer's.
+    /// Watches a standby, and moves the writer to it as soon as it is promoted. The time from the
+    /// promotion to the first delivery then measures the relay's delay, and not the writer's.
     pub fn follow_promotion(&self, standby_port: u16) -> Promotion {
         let port = self.port.clone();
         let (sender, result) = watch::channel(None);
@@ -135,8 +137,8 @@ impl Comparison {
     }
 }
 
-/// Returns whether the writer rolls back this event, as it does every tenth transaction. That includes the number 0,
-/// so an unreadable payload counts as an event that should not have arrived.
+/// Returns whether the writer rolls back this event, as it does every tenth transaction. That
+/// includes the number 0, so an unreadable payload counts as an event that should not have arrived.
 fn is_rolled_back(number: u64) -> bool {
     (number / EVENTS_PER_TRANSACTION).is_multiple_of(10)
 }

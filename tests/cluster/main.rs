@@ -1,11 +1,12 @@
 //! Tests failovers and broker outages on real Patroni, Kafka and RabbitMQ clusters.
 //!
-//! `make test-cluster` runs this program. It consists of *phases*, each of which injects one kind of fault and checks
-//! the relay's response. See docs/internals/fault-testing.md.
+//! `make test-cluster` runs this program. It consists of *phases*, each of which injects one kind
+//! of fault and checks the relay's response. See docs/internals/fault-testing.md.
 //!
-//! A `deployment` runs an active and a standby relay instance. `load` writes events as an application would, and `deliveries` records
-//! what a consumer receives. `fix` applies the fixes that `pgoutbox check` prints. `server` runs one server process with its log file,
-//! and `report` collects the failures that determine the exit code.
+//! A `deployment` runs an active and a standby relay instance. `load` writes events as an
+//! application would, and `deliveries` records what a consumer receives. `fix` applies the fixes
+//! that `pgoutbox check` prints. `server` runs one server process with its log file, and `report`
+//! collects the failures that determine the exit code.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 

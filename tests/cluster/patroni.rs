@@ -1,7 +1,7 @@
 //! Runs a PostgreSQL primary and standby under Patroni, with one etcd, for the cluster test.
 //!
-//! Functions that test a condition return an error that describes the actual state, so that `wait_until` can poll them.
-//! The numeric argument of `wait_until` is a timeout in seconds.
+//! Functions that test a condition return an error that describes the actual state, so that
+//! `wait_until` can poll them. The numeric argument of `wait_until` is a timeout in seconds.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +25,8 @@ pub struct Patroni {
 }
 
 impl Patroni {
-    /// Starts a cluster from the PostgreSQL programs in `bin_dir`, with these server settings, and creates the role `relay`.
+    /// Starts a cluster from the PostgreSQL programs in `bin_dir`, with these server settings, and
+    /// creates the role `relay`.
     pub fn start(bin_dir: &str, parameters: &Value) -> Result<Self> {
         let (etcd, address) = start_etcd()?;
         let member = |name| Member::new(name, &address, bin_dir, parameters);
@@ -56,7 +57,8 @@ impl Patroni {
         format!("postgres://relay@127.0.0.1:{first},127.0.0.1:{second}/postgres?sslmode=disable")
     }
 
-    /// Runs a shell command in which `patronictl` is configured for this cluster, and answers "y" to its prompt.
+    /// Runs a shell command in which `patronictl` is configured for this cluster, and answers "y"
+    /// to its prompt.
     pub fn shell(&self, line: &str) -> Result<String> {
         let mut shell = self.primary().server.command("sh");
         shell.env("PATH", format!("{}:/usr/bin:/bin", env_variable("CLUSTER_PATRONI_BIN")?));
@@ -77,12 +79,15 @@ impl Patroni {
         })
     }
 
-    /// Succeeds if the standby has a copy of the relays' slot, `orders`, that would survive a promotion.
+    /// Succeeds if the standby has a copy of the relays' slot, `orders`, that would survive a
+    /// promotion.
     pub fn ensure_slot_synchronized(&self) -> Result {
-        // A synchronized slot stays temporary until the primary's slot has passed a running-transactions WAL record.
-        // This writes one, which PostgreSQL otherwise does only every 15 s.
+        // A synchronized slot stays temporary until the primary's slot has passed a
+        // running-transactions WAL record. This writes one, which PostgreSQL otherwise does
+        // only every 15 s.
         self.sql("SELECT pg_log_standby_snapshot()")?;
-        // A slot that is not `synced` is stale: it is left over from the time when this member was the primary.
+        // A slot that is not `synced` is stale: it is left over from the time when this member was
+        // the primary.
         let state_query = "SELECT CASE WHEN NOT synced THEN 'stale' WHEN temporary THEN 'temporary' \
                     ELSE coalesce(invalidation_reason, 'valid') END \
                     FROM pg_replication_slots WHERE slot_name = 'orders'";
@@ -151,8 +156,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Writes `patroni.yml` with the base configuration and, if given, the name and value of one more PostgreSQL setting.
-    /// It takes effect on reload.
+    /// Writes `patroni.yml` with the base configuration and, if given, the name and value of one
+    /// more PostgreSQL setting. It takes effect on reload.
     pub fn write_config(&self, setting: Option<(&str, &str)>) -> Result {
         let mut config = self.config.clone();
         if let Some((name, value)) = setting {
@@ -161,7 +166,8 @@ impl Member {
         self.server.write("patroni.yml", &config.to_string(), 0o644)
     }
 
-    /// Calls [`Self::write_config`], reloads Patroni, and waits until the additional setting, if any, is in effect.
+    /// Calls [`Self::write_config`], reloads Patroni, and waits until the additional setting, if
+    /// any, is in effect.
     pub fn set_extra_setting(&mut self, setting: Option<(&str, &str)>) -> Result {
         self.write_config(setting)?;
         self.signal_patroni(Signal::HUP);
@@ -194,7 +200,8 @@ impl Member {
     pub fn signal(&mut self, signal: Signal) {
         self.signal_patroni(signal);
         let Some(postmaster) = self.postmaster() else { return };
-        // Suspend the postmaster first, so that it cannot start a child after its children have been listed.
+        // Suspend the postmaster first, so that it cannot start a child after its children have
+        // been listed.
         kill_process(postmaster, Signal::STOP).ok();
         let children = try_run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
         for pid in children.unwrap_or_default().lines().filter_map(parse_pid).chain([postmaster]) {
@@ -208,8 +215,8 @@ impl Member {
         }
     }
 
-    /// Returns the PID of the running postmaster. The PID file outlives a killed server, so this also checks that the
-    /// process runs in the data directory.
+    /// Returns the PID of the running postmaster. The PID file outlives a killed server, so this
+    /// also checks that the process runs in the data directory.
     fn postmaster(&self) -> Option<Pid> {
         let data = self.server.path("data").canonicalize().ok()?;
         let file = fs::read_to_string(data.join("postmaster.pid")).ok()?;

@@ -1,8 +1,9 @@
 //! Runs the selected phases of the cluster test in order.
 //!
-//! A *phase* is one scenario: it injects a fault while two relays deliver events, and checks their response.
-//! A broker cluster runs only during its own phases.
-//! A [`Deployment`] is those relays with their write load. `step` runs a part of the test, and prints its result.
+//! A *phase* is one scenario: it injects a fault while two relays deliver events, and checks their
+//! response. A broker cluster runs only during its own phases.
+//! A [`Deployment`] is those relays with their write load. `step` runs a part of the test, and
+//! prints its result.
 
 mod brokers;
 mod catch_up;
@@ -34,10 +35,12 @@ const FAILOVERS: [(&str, Phase); 4] = [
 const KAFKA_PHASES: [&str; 2] = ["kafka-one", "kafka-two"];
 const RABBITMQ_PHASES: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
 
-/// The phase that fails PostgreSQL over while parked events are delivered. It uses Kafka, with relays of its own.
+/// The phase that fails PostgreSQL over while parked events are delivered. It uses Kafka, with
+/// relays of its own.
 const CATCH_UP_PHASE: &str = "catch-up";
 
-/// The phase that applies the fixes that `pgoutbox check` prints. It runs only if selected, on clusters of its own.
+/// The phase that applies the fixes that `pgoutbox check` prints. It runs only if selected, on
+/// clusters of its own.
 pub const FIXES_PHASE: &str = "fixes";
 
 /// A broker cluster of three nodes, with one replicated topic or queue.
@@ -80,7 +83,8 @@ pub fn run(options: &Options) -> Result {
     Ok(())
 }
 
-/// Starts Patroni with the settings for failover slots from docs/clouds.md, except `synchronized_standby_slots`.
+/// Starts Patroni with the settings for failover slots from docs/clouds.md, except
+/// `synchronized_standby_slots`.
 fn start_patroni() -> Result<Patroni> {
     let parameters = json!({
         "wal_level": "logical",

@@ -1,7 +1,9 @@
-//! Runs three RabbitMQ nodes for the cluster test, with a quorum queue that has a member on each, and its consumer.
+//! Runs three RabbitMQ nodes for the cluster test, with a quorum queue that has a member on each,
+//! and its consumer.
 //!
-//! A `Server` is a process with a directory of its own, in which `write` creates a file with the given Unix mode. The environment variable
-//! `AMQP_HOME` names the installation of RabbitMQ and Erlang.
+//! A `Server` is a process with a directory of its own, in which `write` creates a file with the
+//! given Unix mode. The environment variable `AMQP_HOME` names the installation of RabbitMQ and
+//! Erlang.
 
 use std::net::TcpStream;
 
@@ -24,8 +26,8 @@ use crate::server::Server;
 
 const QUEUE: &str = "orders";
 
-/// A RabbitMQ cluster. The first node leads the queue and gets the relays' connections. The last, which the test never
-/// kills, serves the consumer.
+/// A RabbitMQ cluster. The first node leads the queue and gets the relays' connections. The last,
+/// which the test never kills, serves the consumer.
 pub struct Rabbit {
     nodes: Vec<Server>,
     urls: Vec<String>,
@@ -42,7 +44,8 @@ impl Brokers for Rabbit {
         for id in 1..=3 {
             let node = Server::new(format!("rabbit{id}"));
             let port = free_port();
-            // The Erlang flags limit each node to two schedulers without busy waiting, and to the loopback interface.
+            // The Erlang flags limit each node to two schedulers without busy waiting, and to the
+            // loopback interface.
             let environment = format!(
                 "AMQP_HOME='{home}'\nERL_EPMD_PORT={epmd_port}\n\
                  RABBITMQ_NODENAME=rabbit{id}@localhost\nRABBITMQ_DIST_PORT={}\n\
@@ -75,7 +78,8 @@ impl Brokers for Rabbit {
         Ok(cluster)
     }
 
-    /// Starts a consumer that records the deliveries, and returns it with the relay's sink and route for the queue.
+    /// Starts a consumer that records the deliveries, and returns it with the relay's sink and
+    /// route for the queue.
     fn destination(&self) -> Result<Destination> {
         let deliveries = Deliveries::default();
         let url = self.urls[2].clone();
@@ -89,7 +93,8 @@ impl Brokers for Rabbit {
         });
         let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
         let route = json!({"exchange": "", "routing_key": QUEUE});
-        // `new_consumer` would let the test read all deliveries again from the start, which a queue does not allow.
+        // `new_consumer` would let the test read all deliveries again from the start, which a queue
+        // does not allow.
         Ok(Destination { name: "rabbitmq", sink, route, deliveries, new_consumer: None, consumer })
     }
 
@@ -108,8 +113,8 @@ impl Brokers for Rabbit {
     }
 }
 
-/// Starts a private Erlang port mapper, and returns it with its port. Otherwise the first node would start a port mapper as a daemon,
-/// which would keep running after the test.
+/// Starts a private Erlang port mapper, and returns it with its port. Otherwise the first node
+/// would start a port mapper as a daemon, which would keep running after the test.
 fn start_epmd(home: &str) -> Result<(Server, u16)> {
     let mut server = Server::new("epmd");
     let port = free_port();

@@ -1,4 +1,5 @@
-//! Controls one relay instance in the cluster test: writes its configuration, runs its commands and reads its HTTP endpoint.
+//! Controls one relay instance in the cluster test: writes its configuration, runs its commands and
+//! reads its HTTP endpoint.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,7 +25,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Writes a configuration file with the settings in `config`, for a relay that reads the slot `orders` in `cluster`.
+    /// Writes a configuration file with the settings in `config`, for a relay that reads the slot
+    /// `orders` in `cluster`.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
         let file = Path::new(LOG_DIRECTORY).join(format!("{name}.yaml"));
         let port = free_port();

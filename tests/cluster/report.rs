@@ -1,7 +1,8 @@
 //! Waits for conditions in the cluster test, prints its progress and collects its failures.
 //!
-//! [`ensure`] and [`wait_until`] return errors, with which the caller can abort the run. The `expect_` functions instead
-//! record a failure and let the run continue, so that one run shows all failures.
+//! [`ensure`] and [`wait_until`] return errors, with which the caller can abort the run. The
+//! `expect_` functions instead record a failure and let the run continue, so that one run shows all
+//! failures.
 
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -19,7 +20,8 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static CURRENT_STEP: Mutex<&str> = Mutex::new("setup");
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Runs one step, such as a test scenario or the start of a cluster, and prints its result and duration.
+/// Runs one step, such as a test scenario or the start of a cluster, and prints its result and
+/// duration.
 pub fn step<T>(name: &'static str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     *CURRENT_STEP.lock() = name;
     let started = Instant::now();
@@ -59,7 +61,8 @@ pub fn ensure(condition: bool, error_message: impl Into<String>) -> Result {
     if condition { Ok(()) } else { Err(error_message.into().into()) }
 }
 
-/// Repeats `probe` every 250 ms until it succeeds. After `seconds`, returns its last error. `what` names the condition.
+/// Repeats `probe` every 250 ms until it succeeds. After `seconds`, returns its last error. `what`
+/// names the condition.
 pub fn wait_until<T>(what: &str, seconds: u64, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {
@@ -71,8 +74,9 @@ pub fn wait_until<T>(what: &str, seconds: u64, mut probe: impl FnMut() -> Result
     }
 }
 
-/// Waits like [`wait_until`], but records a timeout as a failure and returns `None`. Use this to check the relay's behavior,
-/// and [`wait_until`] for a precondition without which the run cannot continue.
+/// Waits like [`wait_until`], but records a timeout as a failure and returns `None`. Use this to
+/// check the relay's behavior, and [`wait_until`] for a precondition without which the run cannot
+/// continue.
 pub fn expect_within<T>(what: &str, seconds: u64, probe: impl FnMut() -> Result<T>) -> Option<T> {
     wait_until(what, seconds, probe).inspect_err(|error| record_failure(&error.to_string())).ok()
 }
@@ -84,7 +88,8 @@ pub fn expect_now(what: &str, result: Result) {
     }
 }
 
-/// Runs `probe` at least once, and then every 500 ms until `end`. Its first error is recorded as a failure.
+/// Runs `probe` at least once, and then every 500 ms until `end`. Its first error is recorded as a
+/// failure.
 pub fn expect_throughout(what: &str, end: Instant, mut probe: impl FnMut() -> Result) {
     loop {
         match probe() {

@@ -1,6 +1,8 @@
-//! Runs one server process of the cluster test, such as etcd or a broker, with its own temporary directory and log file.
+//! Runs one server process of the cluster test, such as etcd or a broker, with its own temporary
+//! directory and log file.
 //!
-//! Servers may run under another operating system account than the test, because PostgreSQL refuses to run as root.
+//! Servers may run under another operating system account than the test, because PostgreSQL refuses
+//! to run as root.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -18,7 +20,8 @@ pub const LOG_DIRECTORY: &str = "target/cluster";
 
 pub struct Server {
     pub name: String,
-    /// The running process, which is killed when dropped. It is declared before the directory, so that it is dropped first.
+    /// The running process, which is killed when dropped. It is declared before the directory, so
+    /// that it is dropped first.
     pub process: Option<Process>,
     directory: TempDir,
 }
@@ -36,7 +39,8 @@ impl Server {
         self.directory().join(file)
     }
 
-    /// Writes a file in the server's directory with these Unix permissions, and makes the server's account its owner.
+    /// Writes a file in the server's directory with these Unix permissions, and makes the server's
+    /// account its owner.
     pub fn write(&self, file: &str, text: &str, mode: u32) -> Result {
         let path = self.path(file);
         fs::write(&path, text)?;
@@ -45,7 +49,8 @@ impl Server {
         Ok(())
     }
 
-    /// Builds a command that runs in the server's directory and account, without the caller's environment variables.
+    /// Builds a command that runs in the server's directory and account, without the caller's
+    /// environment variables.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = server_command(program);
         command.current_dir(self.directory());
@@ -62,7 +67,8 @@ impl Server {
         self.process = None;
     }
 
-    /// Waits up to 180 s for `text`, which announces that the server has started, to appear in its log.
+    /// Waits up to 180 s for `text`, which announces that the server has started, to appear in its
+    /// log.
     pub fn wait_for_log(&self, text: &str) -> Result {
         wait_until(&format!("{} to start", self.name), 180, || {
             let (_path, log) = self.process.as_ref().ok_or("it was not started")?.output();

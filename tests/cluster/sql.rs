@@ -1,4 +1,5 @@
-//! Runs the cluster test's queries as the PostgreSQL superuser, each on a new connection to a local port.
+//! Runs the cluster test's queries as the PostgreSQL superuser, each on a new connection to a local
+//! port.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub fn column(port: u16, sql: &str) -> Result<Vec<String>> {
     Ok(messages.iter().filter_map(first).collect())
 }
 
-/// Runs `sql`, and returns the first column of the first row, or the empty string if there is no row.
+/// Runs `sql`, and returns the first column of the first row, or the empty string if there is no
+/// row.
 pub fn value(port: u16, sql: &str) -> Result<String> {
     Ok(column(port, sql)?.into_iter().next().unwrap_or_default())
 }

@@ -1,7 +1,9 @@
-//! Starts an emulator of Amazon SQS or SNS on loopback, with one FIFO queue or topic, and reads that with Amazon's SDK, boto3.
+//! Starts an emulator of Amazon SQS or SNS on loopback, with one FIFO queue or topic, and reads
+//! that with Amazon's SDK, boto3.
 //!
-//! ElasticMQ emulates SQS, including its order and deduplication. moto emulates SNS, but forgets a deduplication ID once its
-//! message has been read. Neither verifies signatures or enforces all of Amazon's limits.
+//! ElasticMQ emulates SQS, including its order and deduplication. moto emulates SNS, but forgets a
+//! deduplication ID once its message has been read. Neither verifies signatures or enforces all of
+//! Amazon's limits.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -15,7 +17,8 @@ use super::http;
 use super::port::free_port;
 use super::process::{Process, command, server_directory};
 
-/// The environment of every process that uses an emulator. It keeps them away from the real credentials of the host.
+/// The environment of every process that uses an emulator. It keeps them away from the real
+/// credentials of the host.
 pub(crate) const DUMMY_AWS_ENVIRONMENT: [(&str, &str); 7] = [
     ("AWS_ACCESS_KEY_ID", "dummy-key-id"),
     ("AWS_SECRET_ACCESS_KEY", "dummy-secret"),
@@ -95,7 +98,8 @@ impl Emulator {
         }
     }
 
-    /// Returns the settings of a sink that connects to `port`, which is that of the emulator or of a proxy for it.
+    /// Returns the settings of a sink that connects to `port`, which is that of the emulator or of
+    /// a proxy for it.
     pub(crate) fn sink_through(&self, port: u16) -> Value {
         let endpoint = format!("http://127.0.0.1:{port}");
         let mut settings = json!({"endpoint": endpoint, "aws_iam": {"region": REGION}});
@@ -116,7 +120,8 @@ impl Emulator {
         }
     }
 
-    /// Returns every message that the emulator has accepted so far. They are in order within each message group.
+    /// Returns every message that the emulator has accepted so far. They are in order within each
+    /// message group.
     pub(crate) async fn read_all(&mut self) -> &[QueueMessage] {
         let response = http::exchange(self.consumer_port, "GET", "/", "").await;
         let (_code, body) = response.expect("the consumer has failed; see its log");
@@ -132,7 +137,8 @@ fn elasticmq_command(port: u16) -> Command {
     java.arg("-Drest-sqs.bind-hostname=127.0.0.1");
     java.arg(format!("-Drest-sqs.bind-port={port}"));
     java.arg("-Dnode-address.host=127.0.0.1").arg(format!("-Dnode-address.port={port}"));
-    // The consumer does not retry, so its idle connection must not close just as it sends a request.
+    // The consumer does not retry, so its idle connection must not close just as it sends a
+    // request.
     java.arg("-Dpekko.http.server.idle-timeout=infinite");
     java.arg("-cp").arg(format!("{}/*", installed_path("ELASTICMQ_LIBS")));
     java.arg("org.elasticmq.server.Main");

@@ -1,4 +1,5 @@
-//! Builds the command lines with which tests and benchmarks run the `pgoutbox` binary, and fetches a relay's status.
+//! Builds the command lines with which tests and benchmarks run the `pgoutbox` binary, and fetches
+//! a relay's status.
 
 use std::fs;
 use std::path::PathBuf;

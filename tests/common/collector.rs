@@ -1,4 +1,5 @@
-//! Provides a mock OpenTelemetry collector for tests of the span export. It accepts and records every OTLP/HTTP request.
+//! Provides a mock OpenTelemetry collector for tests of the span export. It accepts and records
+//! every OTLP/HTTP request.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Provides a minimal HTTP client for local servers, such as a relay's endpoint, a schema registry or Kafka Connect.
-//! Each function returns the status code and the body of the response, or `None` if the server does not answer.
+//! Provides a minimal HTTP client for local servers, such as a relay's endpoint, a schema registry
+//! or Kafka Connect. Each function returns the status code and the body of the response, or `None`
+//! if the server does not answer.
 
 use std::time::Duration;
 

@@ -10,8 +10,8 @@ const ERROR_WORDS: [&str; 7] =
 const EXCERPT_TAIL_LINES: usize = 10;
 const EXCERPT_ERROR_LINES: usize = 10;
 
-/// Returns the last lines of `log`, preceded by the last error lines before them. Java stack frames are left out,
-/// because they would displace the exception.
+/// Returns the last lines of `log`, preceded by the last error lines before them. Java stack frames
+/// are left out, because they would displace the exception.
 pub(crate) fn excerpt(log: &str) -> String {
     let lines: Vec<_> = log.lines().filter(|line| !line.starts_with("\tat ")).collect();
     let (head, tail) = lines.split_at(lines.len().saturating_sub(EXCERPT_TAIL_LINES));

@@ -1,4 +1,5 @@
-//! Provides a mock schema registry with the read endpoints of Confluent's API, for tests that need many subjects or an outage.
+//! Provides a mock schema registry with the read endpoints of Confluent's API, for tests that need
+//! many subjects or an outage.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -63,12 +64,14 @@ impl MockRegistry {
         Self { url, state, task }
     }
 
-    /// Adds a version to `subject`, and returns its schema ID. IDs count from 1. `schema_type` is `AVRO` or `JSON`.
+    /// Adds a version to `subject`, and returns its schema ID. IDs count from 1. `schema_type` is
+    /// `AVRO` or `JSON`.
     pub(crate) fn register(&self, subject: &str, schema_type: &str, schema: &Value) -> u32 {
         self.register_with(subject, schema, json!({"schemaType": schema_type}))
     }
 
-    /// Like `register`, but `version` has further members of the API's response, such as `references` or `ruleSet`.
+    /// Like `register`, but `version` has further members of the API's response, such as
+    /// `references` or `ruleSet`.
     pub(crate) fn register_with(&self, subject: &str, schema: &Value, mut version: Value) -> u32 {
         let RegistryState { subjects, last_id, .. } = &mut *self.state.lock();
         let versions = subjects.entry(subject.to_owned()).or_default();
@@ -96,7 +99,8 @@ impl MockRegistry {
         self.state.lock().throttled.insert(path.to_owned(), count);
     }
 
-    /// Answers the requests for exactly `target`, including its query string, with `status` and the registry's error body.
+    /// Answers the requests for exactly `target`, including its query string, with `status` and the
+    /// registry's error body.
     pub(crate) fn reject(&self, target: &str, status: u16) {
         self.state.lock().rejected.insert(target.to_owned(), status);
     }

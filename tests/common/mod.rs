@@ -1,5 +1,6 @@
-//! Provides the servers, proxies, mocks and process handling that the integration, chaos and cluster tests and the
-//! benchmarks share. The assertions about the relay's behavior belong to each suite, not here.
+//! Provides the servers, proxies, mocks and process handling that the integration, chaos and
+//! cluster tests and the benchmarks share. The assertions about the relay's behavior belong to each
+//! suite, not here.
 //!
 //! | Module | Provides |
 //! |---|---|

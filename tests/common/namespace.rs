@@ -1,5 +1,6 @@
-//! Creates a network namespace behind a veth pair. The benchmarks run PostgreSQL in it, so that its packets cross a link
-//! with an Ethernet MTU instead of loopback. Dropping the namespace deletes it.
+//! Creates a network namespace behind a veth pair. The benchmarks run PostgreSQL in it, so that its
+//! packets cross a link with an Ethernet MTU instead of loopback. Dropping the namespace deletes
+//! it.
 
 use std::process::{self, Command};
 
@@ -10,7 +11,8 @@ use super::process::try_run;
 pub(crate) struct Namespace {
     /// The name of the namespace, and of the veth device outside it.
     pub(crate) name: String,
-    /// The IP address inside the namespace. Both addresses are from the range for benchmarks (RFC 2544).
+    /// The IP address inside the namespace. Both addresses are from the range for benchmarks (RFC
+    /// 2544).
     pub(crate) inner_address: String,
     /// The IP address of the host's end of the link.
     pub(crate) outer_address: String,
@@ -34,7 +36,8 @@ impl Namespace {
             format!("address add {outer}/30 dev {name}"),
             format!("-n {name} address add {inner}/30 dev eth0"),
             format!("-n {name} link set eth0 up"),
-            // Make PostgreSQL's connections use CUBIC congestion control, so that measurements do not depend on the host's default.
+            // Make PostgreSQL's connections use CUBIC congestion control, so that measurements do
+            // not depend on the host's default.
             format!("-n {name} route add {outer}/32 dev eth0 congctl cubic"),
         ] {
             try_run(Command::new("ip").args(arguments.split(' ')))?;

@@ -23,7 +23,8 @@ pub(crate) struct NatsServer {
 }
 
 impl NatsServer {
-    /// Starts a server with JetStream, and waits until it listens. `extra_config` is appended to its configuration file.
+    /// Starts a server with JetStream, and waits until it listens. `extra_config` is appended to
+    /// its configuration file.
     pub(crate) fn start(extra_config: &str) -> Self {
         let dir = server_directory();
         let port = free_port();
@@ -60,8 +61,8 @@ impl NatsServer {
 pub(crate) struct Streams(pub Client);
 
 impl Streams {
-    /// Sends a request to `$JS.API.STREAM.{method}`, and returns the response. It retries after an error, because a
-    /// cluster may be electing a leader, and panics if no attempt succeeds.
+    /// Sends a request to `$JS.API.STREAM.{method}`, and returns the response. It retries after an
+    /// error, because a cluster may be electing a leader, and panics if no attempt succeeds.
     pub(crate) async fn api(&self, method: &str, body: Value) -> Value {
         let mut answer = Value::Null;
         for _ in 0..MAX_API_ATTEMPTS {

@@ -1,4 +1,5 @@
-//! Starts an nginx on a free port for one test or benchmark. Dropping it stops the server and deletes its files.
+//! Starts an nginx on a free port for one test or benchmark. Dropping it stops the server and
+//! deletes its files.
 
 use std::{env, fs};
 
@@ -14,8 +15,8 @@ pub(crate) struct Nginx {
 }
 
 impl Nginx {
-    /// Starts nginx with `server` as the content of its `server` block, and waits until it listens. It uses TLS if that
-    /// block names a certificate.
+    /// Starts nginx with `server` as the content of its `server` block, and waits until it listens.
+    /// It uses TLS if that block names a certificate.
     pub(crate) fn start(server: &str) -> Self {
         let dir = server_directory();
         let port = free_port();

@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// This range is below the kernel's ephemeral ports, so no outgoing connection takes the port of a server that is
-/// restarting. The shared test servers, which the script `dev/services` starts, use the ports from 20000 on.
+/// This range is below the kernel's ephemeral ports, so no outgoing connection takes the port of a
+/// server that is restarting. The shared test servers, which the script `dev/services` starts, use
+/// the ports from 20000 on.
 const PORTS: Range<u16> = 10_000..20_000;
 
 /// Returns a port on which nothing listens, and which this process has not handed out recently.
@@ -16,7 +17,8 @@ pub(crate) fn free_port() -> u16 {
 
 /// Returns the first of `length` consecutive free ports.
 pub(crate) fn free_ports(length: u16) -> u16 {
-    // Each process starts at a random offset, so that concurrent test runs rarely choose the same port.
+    // Each process starts at a random offset, so that concurrent test runs rarely choose the same
+    // port.
     static NEXT_OFFSET: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
 
     let count = PORTS.end - PORTS.start;

@@ -1,6 +1,8 @@
-//! Manages the files of a PostgreSQL server that a test starts for itself, and runs PostgreSQL's programs on them.
+//! Manages the files of a PostgreSQL server that a test starts for itself, and runs PostgreSQL's
+//! programs on them.
 //!
-//! The files belong to the *server account*: the current user, or an unprivileged one if the tests run as root.
+//! The files belong to the *server account*: the current user, or an unprivileged one if the tests
+//! run as root.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,15 +24,18 @@ use super::process::{
 /// The password of the superuser `postgres`.
 pub(crate) const PASSWORD: &str = "postgres";
 
-/// This statement must run in each database before an upgrade. PostgreSQL 15.20 gives each column the option `pg_attver`,
-/// which 19rc1 refuses to restore. Clearing all column options is safe, because the tests set none.
+/// This statement must run in each database before an upgrade. PostgreSQL 15.20 gives each column
+/// the option `pg_attver`, which 19rc1 refuses to restore. Clearing all column options is safe,
+/// because the tests set none.
 pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
     "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
 
-/// Returns the SCRAM verifier of `password` (RFC 5803), which PostgreSQL accepts in place of a role's new password.
+/// Returns the SCRAM verifier of `password` (RFC 5803), which PostgreSQL accepts in place of a
+/// role's new password.
 ///
-/// It makes a client hash the password once per login instead of 4,096 times, which matters because the tests log in so often.
-/// The setting `scram_iterations` has the same effect, but PostgreSQL 15 lacks it.
+/// It makes a client hash the password once per login instead of 4,096 times, which matters because
+/// the tests log in so often. The setting `scram_iterations` has the same effect, but PostgreSQL 15
+/// lacks it.
 pub(crate) fn cheap_scram_verifier(password: &str) -> String {
     let iterations = NonZeroU32::MIN;
     let salt = b"a salt for tests";
@@ -76,7 +81,8 @@ impl PostgresFiles {
     /// Creates a cluster by copying the data directory `data`, which is much cheaper than `initdb`.
     pub(crate) fn copy(bin_directory: PathBuf, data: &Path) -> Result<Self> {
         let this = Self::empty(bin_directory);
-        // The copy needs no `chown`. For root, `cp -a` keeps the server account as the owner. Any other user is itself the server account.
+        // The copy needs no `chown`. For root, `cp -a` keeps the server account as the owner. Any
+        // other user is itself the server account.
         try_run(Command::new("cp").arg("-a").arg(data).arg(this.data()))?;
         Ok(this)
     }
@@ -107,7 +113,8 @@ impl PostgresFiles {
         command
     }
 
-    /// Returns a command like [`Self::as_owner`] for a program of this PostgreSQL version, such as `pg_ctl`.
+    /// Returns a command like [`Self::as_owner`] for a program of this PostgreSQL version, such as
+    /// `pg_ctl`.
     pub(crate) fn tool(&self, name: &str) -> Command {
         self.as_owner(self.bin_directory.join(name))
     }
@@ -131,7 +138,8 @@ impl PostgresFiles {
         upgrade.arg("-B").arg(&self.bin_directory).arg("-D").arg(self.data());
         upgrade.args(["-U", "postgres", "--no-sync"]).env("PGPASSWORD", PASSWORD);
         try_run(&mut upgrade).map(drop).map_err(|error| {
-            // Quote the errors from pg_upgrade's logs, which will be deleted with the temporary directory.
+            // Quote the errors from pg_upgrade's logs, which will be deleted with the temporary
+            // directory.
             let mut grep = Command::new("grep");
             grep.args(["-rh", "-A3", "error:"]).arg(self.data().join("pg_upgrade_output.d"));
             format!("{error}{}", try_run(&mut grep).unwrap_or_default()).into()

@@ -1,7 +1,8 @@
-//! Starts, signals and kills the child processes of tests and benchmarks. A process is only ever signaled by its pid, and
-//! the commands that this module builds do not outlive the test binary.
+//! Starts, signals and kills the child processes of tests and benchmarks. A process is only ever
+//! signaled by its pid, and the commands that this module builds do not outlive the test binary.
 //!
-//! Servers run as the *server account*: the current user, or an unprivileged one if the tests run as root.
+//! Servers run as the *server account*: the current user, or an unprivileged one if the tests run
+//! as root.
 
 use std::env;
 use std::ffi::OsStr;
@@ -29,13 +30,15 @@ const CLOCK_TICKS_PER_SECOND: u64 = 100;
 
 const POLL_INTERVAL_MS: u64 = 10;
 
-/// A child process, which is killed when it is dropped. If the test is panicking, its log is saved first.
+/// A child process, which is killed when it is dropped. If the test is panicking, its log is saved
+/// first.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
     /// The file that receives the process's output, if there is one.
     log: Option<PathBuf>,
-    /// The length of the log in bytes when the process started. A restarted server appends to the same file.
+    /// The length of the log in bytes when the process started. A restarted server appends to the
+    /// same file.
     log_start: usize,
 }
 
@@ -62,7 +65,8 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends a signal, given by its name without `SIG`. `CONT` is repeated until the process is no longer stopped (state `T`).
+    /// Sends a signal, given by its name without `SIG`. `CONT` is repeated until the process is no
+    /// longer stopped (state `T`).
     pub(crate) fn signal(&self, signal: &str) {
         send_signal(self.pid(), signal);
         while signal == "CONT" && self.state() == Some('T') {
@@ -87,7 +91,8 @@ impl Process {
         self.exit_status().is_none()
     }
 
-    /// Returns the state letter that `ps` shows, such as `R`, `S` or `T`, or `None` if the process is gone.
+    /// Returns the state letter that `ps` shows, such as `R`, `S` or `T`, or `None` if the process
+    /// is gone.
     fn state(&self) -> Option<char> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).ok()?;
         // The state follows the program's name, which is in parentheses.
@@ -120,18 +125,19 @@ impl Process {
         log::save(&format!("server-{}", self.pid()), &log::read(path));
     }
 
-    /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a sign of progress,
-    /// because an idle process needs a long time to add a second.
+    /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a
+    /// sign of progress, because an idle process needs a long time to add a second.
     pub(crate) fn cpu_seconds(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
-        // The program's name in parentheses may contain anything. User and system time are the 12th and 13th field after it.
+        // The program's name in parentheses may contain anything. User and system time are the 12th
+        // and 13th field after it.
         let after_name = stat.rsplit(") ").next().unwrap_or_default();
         let fields = after_name.split(' ').skip(11).take(2);
         fields.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / CLOCK_TICKS_PER_SECOND
     }
 
-    /// Sends SIGKILL to the process and its children, and waits for the process. PostgreSQL's children would otherwise
-    /// hold its shared memory for a moment longer.
+    /// Sends SIGKILL to the process and its children, and waits for the process. PostgreSQL's
+    /// children would otherwise hold its shared memory for a moment longer.
     pub(crate) fn kill(&mut self) {
         if self.exit_status().is_some() {
             return;
@@ -160,8 +166,9 @@ impl Drop for Process {
     }
 }
 
-/// Starts a child from a thread that lives as long as the test binary. The kernel kills a program that uses [`launcher`] when the thread
-/// that started it ends. A test's own thread would end too early for a server that later tests reuse.
+/// Starts a child from a thread that lives as long as the test binary. The kernel kills a program
+/// that uses [`launcher`] when the thread that started it ends. A test's own thread would end too
+/// early for a server that later tests reuse.
 fn spawn(command: Command) -> Child {
     /// A command to start, and the channel on which its child is returned.
     type SpawnRequest = (Command, SyncSender<Child>);
@@ -201,9 +208,11 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
     list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
 }
 
-/// Creates a temporary directory that the server account owns. Its path is short, because it holds Unix sockets.
+/// Creates a temporary directory that the server account owns. Its path is short, because it holds
+/// Unix sockets.
 ///
-/// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests, then deletes their whole `TMPDIR`.
+/// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests,
+/// then deletes their whole `TMPDIR`.
 pub(crate) fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -218,11 +227,13 @@ pub(crate) fn chown_to_server_account(path: &Path) {
     }
 }
 
-/// Returns a wrapper command to which a program is appended. That program is killed when the thread that started it ends.
+/// Returns a wrapper command to which a program is appended. That program is killed when the thread
+/// that started it ends.
 pub(crate) fn launcher() -> Command {
     let mut command = Command::new("setpriv");
-    // The program gets its own process group, because tests suspend processes. If a group with a suspended process becomes orphaned, the
-    // kernel sends SIGHUP to all its members, which would otherwise include the test binary.
+    // The program gets its own process group, because tests suspend processes. If a group with a
+    // suspended process becomes orphaned, the kernel sends SIGHUP to all its members, which
+    // would otherwise include the test binary.
     command.args(["--pdeathsig", "KILL", "--"]).process_group(0);
     command
 }
@@ -240,7 +251,8 @@ pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
     if let Some((uid, gid)) = server_account() {
         command.uid(uid).gid(gid);
     }
-    // libeatmydata disables fsync. That is safe here, because the page cache survives the crash of a process.
+    // libeatmydata disables fsync. That is safe here, because the page cache survives the crash of
+    // a process.
     if env::var_os("PGOUTBOX_SERVICES_SYNC").is_some_and(|sync| sync == "off") {
         command.env("LD_PRELOAD", "libeatmydata.so.1");
     }
@@ -249,8 +261,8 @@ pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Returns a [`command`] that runs as the server account in a network namespace. Only root may enter one, so `nsenter`
-/// changes the account afterwards.
+/// Returns a [`command`] that runs as the server account in a network namespace. Only root may
+/// enter one, so `nsenter` changes the account afterwards.
 pub(crate) fn server_command_in_namespace(namespace: &str, program: impl AsRef<OsStr>) -> Command {
     let inner = command(program);
     let (uid, gid) = server_account().unwrap();
@@ -273,7 +285,8 @@ pub(crate) fn run(command: &mut Command) -> String {
     try_run(command).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Runs a command to completion, and returns its standard output. An error also includes its standard error.
+/// Runs a command to completion, and returns its standard output. An error also includes its
+/// standard error.
 pub(crate) fn try_run(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().map_err(|e| format!("{command:?}: {e}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -284,8 +297,8 @@ pub(crate) fn try_run(command: &mut Command) -> Result<String> {
     Err(format!("{command:?}: {}\n{text}{errors}", output.status).into())
 }
 
-/// Returns the uid and gid of an unprivileged account if the tests run as root, which PostgreSQL refuses to run as.
-/// Returns `None` for any other user, whose servers need no change of account.
+/// Returns the uid and gid of an unprivileged account if the tests run as root, which PostgreSQL
+/// refuses to run as. Returns `None` for any other user, whose servers need no change of account.
 fn server_account() -> Option<(u32, u32)> {
     static ACCOUNT: OnceLock<Option<(u32, u32)>> = OnceLock::new();
     *ACCOUNT.get_or_init(|| {

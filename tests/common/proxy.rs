@@ -1,5 +1,5 @@
-//! Provides a TCP proxy on loopback, with which tests simulate network faults between the relay and a server.
-//! It can freeze, delay, close or refuse connections.
+//! Provides a TCP proxy on loopback, with which tests simulate network faults between the relay and
+//! a server. It can freeze, delay, close or refuse connections.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ enum Mode {
     Pass,
     /// Connections stay open and nothing passes, as in a network that drops packets.
     Freeze,
-    /// Connections that were made up to this time are frozen, as by a firewall that has forgotten them.
+    /// Connections that were made up to this time are frozen, as by a firewall that has forgotten
+    /// them.
     FreezeOlderThan(Instant),
     /// Each read is delayed by this long, which also limits the bandwidth.
     Slow(Duration),
@@ -44,7 +45,8 @@ pub(crate) struct Proxy {
     mode: watch::Sender<Mode>,
     /// Each notification closes all open connections.
     resets: watch::Sender<()>,
-    /// This task owns the listener and all connections. It is `None` while the proxy does not listen.
+    /// This task owns the listener and all connections. It is `None` while the proxy does not
+    /// listen.
     task: Option<JoinHandle<()>>,
 }
 
@@ -52,7 +54,8 @@ pub(crate) struct Proxy {
 struct Ports {
     listen: u16,
     upstream: u16,
-    /// Whether a Kafka broker's advertised port is replaced in its metadata. Otherwise, its clients would bypass the proxy.
+    /// Whether a Kafka broker's advertised port is replaced in its metadata. Otherwise, its
+    /// clients would bypass the proxy.
     replaces_advertised: bool,
 }
 
@@ -67,7 +70,8 @@ impl Proxy {
         Self::new(Ports { listen, upstream, replaces_advertised: false }).await
     }
 
-    /// Starts a proxy for a Kafka broker. It rewrites the broker's advertised port, so that clients keep using the proxy.
+    /// Starts a proxy for a Kafka broker. It rewrites the broker's advertised port, so that clients
+    /// keep using the proxy.
     pub(crate) async fn start_for_broker(upstream: u16) -> Self {
         Self::new(Ports { listen: free_port(), upstream, replaces_advertised: true }).await
     }
@@ -84,7 +88,8 @@ impl Proxy {
         self.ports.listen
     }
 
-    /// Stops all traffic without closing any connection. Returns `false` if the proxy was already frozen.
+    /// Stops all traffic without closing any connection. Returns `false` if the proxy was already
+    /// frozen.
     pub(crate) fn freeze(&self) -> bool {
         self.mode.send_replace(Mode::Freeze) != Mode::Freeze
     }
@@ -166,10 +171,11 @@ struct ProxiedConnection {
 }
 
 impl ProxiedConnection {
-    /// Connects to the server, and forwards both directions until they end. The `Option` exists only to allow `?`, and
-    /// the caller ignores it.
+    /// Connects to the server, and forwards both directions until they end. The `Option` exists
+    /// only to allow `?`, and the caller ignores it.
     async fn serve(mut self, mut client: TcpStream) -> Option<()> {
-        // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have sent no startup packet.
+        // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have
+        // sent no startup packet.
         self.wait_until_forwarding().await?;
         let mut server = TcpStream::connect(("127.0.0.1", self.ports.upstream)).await.ok()?;
         client.set_nodelay(true).and(server.set_nodelay(true)).ok()?;
@@ -182,8 +188,8 @@ impl ProxiedConnection {
         outcome
     }
 
-    /// Copies one direction until the end of the stream or an error, and then shuts down the writing side.
-    /// As in [`Self::serve`], the result is ignored.
+    /// Copies one direction until the end of the stream or an error, and then shuts down the
+    /// writing side. As in [`Self::serve`], the result is ignored.
     async fn forward(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Option<()> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -202,8 +208,8 @@ impl ProxiedConnection {
         }
     }
 
-    /// Waits until the connection is not frozen, and then for any configured delay. Returns `None` if the proxy is cut
-    /// or dropped.
+    /// Waits until the connection is not frozen, and then for any configured delay. Returns `None`
+    /// if the proxy is cut or dropped.
     async fn wait_until_forwarding(&mut self) -> Option<()> {
         let accepted_at = self.accepted_at;
         let is_frozen = |mode: &Mode| match mode {
@@ -221,12 +227,13 @@ impl ProxiedConnection {
 
 /// Replaces a Kafka broker's loopback address in its responses with that of a proxy.
 pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
-    // In Kafka's protocol, the host is followed by the port as a 32-bit integer, whose upper two bytes are zero.
+    // In Kafka's protocol, the host is followed by the port as a 32-bit integer, whose upper two
+    // bytes are zero.
     let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
     let advertised = address(broker_port);
     let replacement = address(proxy_port);
-    // Try every offset at which the address fits, because one read can hold several responses. Comparing the address's first byte, `1`,
-    // before the rest only saves time.
+    // Try every offset at which the address fits, because one read can hold several responses.
+    // Comparing the address's first byte, `1`, before the rest only saves time.
     for offset in 0..(bytes.len() + 1).saturating_sub(replacement.len()) {
         if bytes[offset] == b'1' && bytes[offset..].starts_with(&advertised) {
             bytes[offset..offset + replacement.len()].copy_from_slice(&replacement);

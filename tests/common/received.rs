@@ -1,4 +1,5 @@
-//! Defines a message that a test has received through a webhook or a NATS stream, so that both sinks can share tests.
+//! Defines a message that a test has received through a webhook or a NATS stream, so that both
+//! sinks can share tests.
 
 use std::collections::BTreeMap;
 

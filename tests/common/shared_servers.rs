@@ -1,24 +1,28 @@
-//! Finds the servers that all tests share, and starts each one with the script `dev/services` when a test first asks for it.
+//! Finds the servers that all tests share, and starts each one with the script `dev/services` when
+//! a test first asks for it.
 //!
-//! A run of a few tests therefore starts only the servers that those tests use. `dev/with-services` stops them afterwards.
+//! A run of a few tests therefore starts only the servers that those tests use. `dev/with-services`
+//! stops them afterwards.
 
 use std::collections::{BTreeSet, HashMap};
 use std::env;
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// Servers are started on demand only if this environment variable is set, as `dev/test` does. In any other run,
-/// nothing would stop them afterwards.
+/// Servers are started on demand only if this environment variable is set, as `dev/test` does. In
+/// any other run, nothing would stop them afterwards.
 const ON_DEMAND_VARIABLE: &str = "PGOUTBOX_SERVICES_ON_DEMAND";
 
-/// The servers that this process has started, and the variables that `dev/services env` printed afterwards.
+/// The servers that this process has started, and the variables that `dev/services env` printed
+/// afterwards.
 #[derive(Default)]
 struct Started {
     services: BTreeSet<&'static str>,
     variables: HashMap<String, String>,
 }
 
-/// Returns a variable that `dev/services env` prints while `service` runs, such as `KAFKA_BROKERS` for `kafka`.
+/// Returns a variable that `dev/services env` prints while `service` runs, such as `KAFKA_BROKERS`
+/// for `kafka`.
 pub(crate) fn address(service: &'static str, variable: &str) -> String {
     static STARTED: LazyLock<Mutex<Started>> = LazyLock::new(Mutex::default);
 
@@ -28,7 +32,8 @@ pub(crate) fn address(service: &'static str, variable: &str) -> String {
         });
     }
 
-    // Ignore poisoning. If one test has panicked because a server did not start, the next should report that cause, not a poisoned lock.
+    // Ignore poisoning. If one test has panicked because a server did not start, the next should
+    // report that cause, not a poisoned lock.
     let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     if !started.services.contains(service) {
         run_services(&["up", service]);
@@ -49,7 +54,8 @@ fn run_services(arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Reads lines of the form `export NAME=value`, where the value may be in the shell's single quotes.
+/// Reads lines of the form `export NAME=value`, where the value may be in the shell's single
+/// quotes.
 fn parse_exports(text: &str) -> HashMap<String, String> {
     let mut variables = HashMap::new();
     for line in text.lines() {

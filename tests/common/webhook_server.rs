@@ -1,5 +1,6 @@
-//! Provides a webhook receiver behind nginx, for tests of the HTTP sink. It verifies signatures with the Standard Webhooks
-//! library, and discards requests whose `webhook-id` it has already accepted. A test chooses the status of each response.
+//! Provides a webhook receiver behind nginx, for tests of the HTTP sink. It verifies signatures
+//! with the Standard Webhooks library, and discards requests whose `webhook-id` it has already
+//! accepted. A test chooses the status of each response.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use super::received::ReceivedMessage;
 
 pub(crate) const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
 
-/// A pseudo status code for [`WebhookServer::respond_with`], which leaves the request unanswered forever.
+/// A pseudo status code for [`WebhookServer::respond_with`], which leaves the request unanswered
+/// forever.
 pub(crate) const HANG: u16 = 0;
 
 pub(crate) struct WebhookServer {
@@ -39,7 +41,8 @@ struct ReceiverState {
 }
 
 impl WebhookServer {
-    /// Starts a receiver that accepts every signed request. `nginx_directives` are added to nginx's `server` block.
+    /// Starts a receiver that accepts every signed request. `nginx_directives` are added to nginx's
+    /// `server` block.
     pub(crate) async fn start(nginx_directives: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let nginx = Nginx::start(&format!(
@@ -64,8 +67,8 @@ impl WebhookServer {
         Self { nginx, state, task }
     }
 
-    /// Sets the function that chooses each status code. Only 204 records a request as accepted, and 429 is sent with a
-    /// `Retry-After` of one minute.
+    /// Sets the function that chooses each status code. Only 204 records a request as accepted, and
+    /// 429 is sent with a `Retry-After` of one minute.
     pub(crate) fn respond_with(
         &self,
         status: impl FnMut(&ReceivedMessage) -> u16 + Send + 'static,
@@ -73,8 +76,8 @@ impl WebhookServer {
         self.state.lock().choose_status = Box::new(status);
     }
 
-    /// Accepts at most `per_second` evenly spaced requests, and answers the rest with 503, as nginx's `limit_req` does
-    /// without `burst`.
+    /// Accepts at most `per_second` evenly spaced requests, and answers the rest with 503, as
+    /// nginx's `limit_req` does without `burst`.
     pub(crate) fn limit_rate(&self, per_second: u32) {
         let mut next_allowed_at = Instant::now();
         self.respond_with(move |_| {

@@ -1,5 +1,6 @@
-//! Checks the delivery guarantees for the integration tests. A `Workload` writes events and records them in a `History`.
-//! `judge` compares that history with the broker's messages, and reports missing, unexpected, reordered and altered events.
+//! Checks the delivery guarantees for the integration tests. A `Workload` writes events and records
+//! them in a `History`. `judge` compares that history with the broker's messages, and reports
+//! missing, unexpected, reordered and altered events.
 //!
 //! ```text
 //!  Workload ──▶ outbox table ──▶ relay ──▶ broker ──▶ Reader
@@ -9,8 +10,8 @@
 //!                                          ▼ Report
 //! ```
 //!
-//! A `Delivery` is one message as a consumer received it, and its `Content` is the part that the relay sets. The modules `kafka` and
-//! `rabbit` adapt each broker:
+//! A `Delivery` is one message as a consumer received it, and its `Content` is the part that the
+//! relay sets. The modules `kafka` and `rabbit` adapt each broker:
 //!
 //! | Functions | Purpose |
 //! |---|---|
@@ -19,8 +20,8 @@
 //! | `expected_*` | Return the message that an event must produce |
 //! | `judge_*` | Call `judge` for a relay that has one topic or queue per aggregate type |
 //!
-//! Neither the writers nor the reader use the relay's code. The judge itself is tested on synthetic deliveries
-//! (`judge/tests.rs`) and on sabotaged relays.
+//! Neither the writers nor the reader use the relay's code. The judge itself is tested on synthetic
+//! deliveries (`judge/tests.rs`) and on sabotaged relays.
 
 mod history;
 mod workload;

@@ -1,9 +1,11 @@
 //! Tests the test harness itself, where a defect would not make any other test fail.
 //!
-//! A *private* server is one that a test starts for itself. `database.insert(aggregate_type, aggregate_id, N)` commits event
-//! number N, whose payload is `{"n": N}`. The string that is passed when a `Database` or `Topics` is created is only a label in its name.
+//! A *private* server is one that a test starts for itself. `database.insert(aggregate_type,
+//! aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. The string that is passed
+//! when a `Database` or `Topics` is created is only a label in its name.
 //!
-//! The submodule `rabbit` tests the RabbitMQ helpers, and `failures` tests how the harness handles broken servers and failed tests.
+//! The submodule `rabbit` tests the RabbitMQ helpers, and `failures` tests how the harness handles
+//! broken servers and failed tests.
 
 mod rabbit;
 mod failures;
@@ -25,11 +27,13 @@ on_postgres!(
     a_private_postgres_can_be_restarted_killed_and_failed_over,
 );
 
-/// A *workload* runs concurrent writers on the outbox. Its *history* lists the events that they have committed.
+/// A *workload* runs concurrent writers on the outbox. Its *history* lists the events that they
+/// have committed.
 async fn the_history_of_a_workload_matches_the_table(server: Server) {
     let database = Database::create(server, "history").await;
     database.create_outbox().await;
-    // Run two workloads with different seeds. `big` gives each writer one transaction of 500 rows per aggregate.
+    // Run two workloads with different seeds. `big` gives each writer one transaction of 500 rows
+    // per aggregate.
     let workload = Workload { transactions: 20, big: 500, ..Workload::default() };
     let mut history = workload.run(&database).await;
     let second_workload = Workload { seed: workload.seed + 100, ..workload };
@@ -48,10 +52,12 @@ async fn the_history_of_a_workload_matches_the_table(server: Server) {
             (&aggregate_type, &aggregate_id, &event_type)
         );
     }
-    // The default workload rolls back some of its transactions, so the comparison has covered that case too.
+    // The default workload rolls back some of its transactions, so the comparison has covered that
+    // case too.
     assert!(history.rolled_back_count() > 0);
-    // The writers number each aggregate's events from 1, and keep its last number in `checker_counter.n`. A rollback also undoes
-    // the increment, so the counters add up to the number of committed events.
+    // The writers number each aggregate's events from 1, and keep its last number in
+    // `checker_counter.n`. A rollback also undoes the increment, so the counters add up to the
+    // number of committed events.
     let counters = "SELECT sum(n) FROM checker_counter";
     assert_eq!(database.sql().value(counters).await.unwrap(), history.len().to_string());
 }

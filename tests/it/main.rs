@@ -1,10 +1,13 @@
-//! The integration tests, which run against real servers. They form one binary, so that they share servers and build output.
+//! The integration tests, which run against real servers. They form one binary, so that they share
+//! servers and build output.
 //!
-//! `support` starts servers and relays and connects to them, with the utilities in `common`. `checker` writes a known
-//! history of events and checks their delivery. The other modules are tests. The script `dev/test` provides the servers.
+//! `support` starts servers and relays and connects to them, with the utilities in `common`.
+//! `checker` writes a known history of events and checks their delivery. The other modules are
+//! tests. The script `dev/test` provides the servers.
 //!
-//! Most test modules are named after the folder of `src` that they cover. `harness` tests the test utilities themselves, and `release`
-//! covers what concerns a release as a whole, such as upgrades from earlier versions.
+//! Most test modules are named after the folder of `src` that they cover. `harness` tests the test
+//! utilities themselves, and `release` covers what concerns a release as a whole, such as upgrades
+//! from earlier versions.
 
 // A test should panic with a backtrace as soon as something unexpected happens.
 #![allow(

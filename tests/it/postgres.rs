@@ -1,4 +1,5 @@
-//! Tests the PostgreSQL backend: connections, streaming and polling, stored state, background jobs and monitoring.
+//! Tests the PostgreSQL backend: connections, streaming and polling, stored state, background jobs
+//! and monitoring.
 
 pub(crate) mod connection;
 pub(crate) mod monitor;

@@ -1,6 +1,7 @@
-//! Tests what a release ships: the example configurations (`connectors`), the deployment files and the manual (`deploy`),
-//! and the installed program (`installed`). Two modules test the compatibility with earlier releases: `upgrade` tests
-//! upgrading from them, and `surface` tests the public interface.
+//! Tests what a release ships: the example configurations (`connectors`), the deployment files and
+//! the manual (`deploy`), and the installed program (`installed`). Two modules test the
+//! compatibility with earlier releases: `upgrade` tests upgrading from them, and `surface` tests
+//! the public interface.
 
 pub(crate) mod connectors;
 pub(crate) mod deploy;

@@ -1,4 +1,5 @@
-//! Tests how rows become messages: routes, message formats, schemas, trace propagation and parity with Debezium.
+//! Tests how rows become messages: routes, message formats, schemas, trace propagation and parity
+//! with Debezium.
 //!
 //! | Module | Tests |
 //! |---|---|

@@ -1,8 +1,9 @@
-//! Provides what the integration tests need: real servers, a database and topics for each test, the relay's process, proxies
-//! that simulate network faults, and functions that wait for a condition. The macros below register test functions.
+//! Provides what the integration tests need: real servers, a database and topics for each test, the
+//! relay's process, proxies that simulate network faults, and functions that wait for a condition.
+//! The macros below register test functions.
 //!
-//! Tests share the servers of `dev/services`. A *private* server is started for a test that must configure or stop it.
-//! A *soak run* is a longer run of the suite, with larger workloads.
+//! Tests share the servers of `dev/services`. A *private* server is started for a test that must
+//! configure or stop it. A *soak run* is a longer run of the suite, with larger workloads.
 //!
 //! These exports have names that need an explanation:
 //!
@@ -97,8 +98,9 @@ pub(crate) use crate::common::process::{Process, children_of, run as run_to_end}
 pub(crate) use crate::common::proxy::Proxy;
 pub(crate) use crate::common::{http, log};
 
-/// Registers each function as the test `name::quick`, which `make test` runs. Every other test of this binary belongs to
-/// `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or nothing.
+/// Registers each function as the test `name::quick`, which `make test` runs. Every other test of
+/// this binary belongs to `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or
+/// nothing.
 macro_rules! in_fast_suite {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -111,8 +113,9 @@ macro_rules! in_fast_suite {
     };
 }
 
-/// Registers each `async fn name(server: Server)` as the test `name::postgres`. It runs on either the oldest or the newest
-/// PostgreSQL, which [`versions_of`] chooses by the test's name. A soak run uses both.
+/// Registers each `async fn name(server: Server)` as the test `name::postgres`. It runs on either
+/// the oldest or the newest PostgreSQL, which [`versions_of`] chooses by the test's name. A soak
+/// run uses both.
 macro_rules! on_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -127,8 +130,9 @@ macro_rules! on_postgres {
     };
 }
 
-/// Registers each `async fn name(version: RabbitVersion)` as the test `name::rabbitmq`. It runs on either the oldest or the
-/// newest RabbitMQ, which [`versions_of`] chooses by the test's name. A soak run uses both.
+/// Registers each `async fn name(version: RabbitVersion)` as the test `name::rabbitmq`. It runs on
+/// either the oldest or the newest RabbitMQ, which [`versions_of`] chooses by the test's name. A
+/// soak run uses both.
 macro_rules! on_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -143,8 +147,8 @@ macro_rules! on_rabbitmq {
     };
 }
 
-/// Registers each `async fn name(server: Server)` as two tests, `name::oldest` and `name::newest`. Use it for behavior
-/// that differs between PostgreSQL versions.
+/// Registers each `async fn name(server: Server)` as two tests, `name::oldest` and `name::newest`.
+/// Use it for behavior that differs between PostgreSQL versions.
 macro_rules! on_each_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -163,8 +167,8 @@ macro_rules! on_each_postgres {
     };
 }
 
-/// Registers each `async fn name(version: RabbitVersion)` as two tests, `name::oldest` and `name::newest`. Use it for
-/// behavior that differs between RabbitMQ versions.
+/// Registers each `async fn name(version: RabbitVersion)` as two tests, `name::oldest` and
+/// `name::newest`. Use it for behavior that differs between RabbitMQ versions.
 macro_rules! on_each_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {

@@ -1,10 +1,13 @@
-//! Checks that each layer of `src` is free of what the architecture forbids there, such as a clock in the core.
+//! Checks that each layer of `src` is free of what the architecture forbids there, such as a clock
+//! in the core.
 //!
-//! A *rule* is a function that takes a tokenized source file and returns a message for each violation. Module paths are
-//! written with `/` instead of `::`. A *pattern* is a sequence of tokens, separated by spaces.
+//! A *rule* is a function that takes a tokenized source file and returns a message for each
+//! violation. Module paths are written with `/` instead of `::`. A *pattern* is a sequence of
+//! tokens, separated by spaces.
 //!
-//! `ALL_SOURCES` has every file of `src`, and `PRODUCTION_SOURCES` omits the test code. `source.paths()` lists the Rust paths that a file
-//! uses, each with its token index, and `source.violation` formats a message with the file and the line of a token.
+//! `ALL_SOURCES` has every file of `src`, and `PRODUCTION_SOURCES` omits the test code.
+//! `source.paths()` lists the Rust paths that a file uses, each with its token index, and
+//! `source.violation` formats a message with the file and the line of a token.
 
 use super::assert_no_violations;
 use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
@@ -57,7 +60,8 @@ const SQL_COMMANDS: [&str; 14] = [
     "SHOW", "DO", "BEGIN", "COMMIT",
 ];
 
-/// Reports each token for whose index `is_banned` returns true. A string literal is a single token, which includes its quotes.
+/// Reports each token for whose index `is_banned` returns true. A string literal is a single token,
+/// which includes its quotes.
 fn find_tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
     let banned = (0..source.tokens.len()).filter(|index| is_banned(*index));
     banned.map(|index| source.violation(index, source.token_text(index))).collect()
@@ -67,7 +71,8 @@ fn find_patterns(source: &Source, banned: &[&str]) -> Vec<String> {
     find_tokens(source, |index| banned.iter().any(|pattern| source.matches(index, pattern)))
 }
 
-/// Reports each path that lies within a `banned` module, unless it also lies within an `allowed` one.
+/// Reports each path that lies within a `banned` module, unless it also lies within an `allowed`
+/// one.
 fn find_paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
     let is_in = |path: &str, list: &[&str]| list.iter().any(|module| is_within(path, module));
     let mut found = source.paths();
@@ -75,8 +80,8 @@ fn find_paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String>
     found.iter().map(|(index, path)| source.violation(*index, &path.replace('/', "::"))).collect()
 }
 
-/// Reports identifiers that are specific to PostgreSQL. String literals are exempt, because log field names and
-/// messages are public interfaces.
+/// Reports identifiers that are specific to PostgreSQL. String literals are exempt, because log
+/// field names and messages are public interfaces.
 fn postgres_names(source: &Source) -> Vec<String> {
     find_tokens(source, |index| {
         let name = source.token_text(index);
@@ -86,7 +91,8 @@ fn postgres_names(source: &Source) -> Vec<String> {
     })
 }
 
-/// Reports async code, clocks, I/O and unseeded randomness. `Now::read` is the relay's own function for reading the clocks.
+/// Reports async code, clocks, I/O and unseeded randomness. `Now::read` is the relay's own function
+/// for reading the clocks.
 fn nondeterminism(source: &Source) -> Vec<String> {
     let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
     let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
@@ -95,7 +101,8 @@ fn nondeterminism(source: &Source) -> Vec<String> {
             source,
             &["async", "await", ":: now", "Now :: read", ". elapsed (", ":: elapsed"],
         ),
-        // The last pattern is the method of `BackoffPolicy` that takes its jitter from the thread's unseeded generator.
+        // The last pattern is the method of `BackoffPolicy` that takes its jitter from the
+        // thread's unseeded generator.
         find_patterns(source, &["from_os_rng", "try_from_os_rng", ". jittered_delay ("]),
         find_patterns(source, &CONSOLE_PATTERNS),
         find_paths(source, &io, &[]),
@@ -105,11 +112,12 @@ fn nondeterminism(source: &Source) -> Vec<String> {
     .concat()
 }
 
-/// Reports SQL, and uses of the PostgreSQL client. A string counts as SQL only if it starts with a command or names a
-/// `.sql` file, so that a message may quote a statement.
+/// Reports SQL, and uses of the PostgreSQL client. A string counts as SQL only if it starts with a
+/// command or names a `.sql` file, so that a message may quote a statement.
 fn database_access(source: &Source) -> Vec<String> {
     let is_sql = |index| {
-        // `text` is a string literal after its opening quote, so it still ends with the closing one.
+        // `text` is a string literal after its opening quote, so it still ends with the closing
+        // one.
         let Some((_, text)) = source.token_text(index).split_once('"') else { return false };
         let first = text.split(|it: char| !it.is_alphabetic()).find(|word| !word.is_empty());
         first.is_some_and(|word| SQL_COMMANDS.contains(&word)) || text.ends_with(".sql\"")
@@ -120,7 +128,8 @@ fn database_access(source: &Source) -> Vec<String> {
         find_paths(
             source,
             &["crate/postgres/client"],
-            // The connection settings and this SQLSTATE constant are allowed, because neither accesses the database.
+            // The connection settings and this SQLSTATE constant are allowed, because neither
+            // accesses the database.
             &["crate/postgres/client/Settings", "crate/postgres/client/CANNOT_CONNECT_NOW"],
         ),
     ]
@@ -154,8 +163,8 @@ fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
     assert_no_violations(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
 }
 
-/// Other modules must pass their timeouts to `postgres::client` as a `Limits` value. The client derives its own deadline from that
-/// value, and would not know of a timeout in SQL text.
+/// Other modules must pass their timeouts to `postgres::client` as a `Limits` value. The client
+/// derives its own deadline from that value, and would not know of a timeout in SQL text.
 #[test]
 fn only_the_client_writes_timeouts_into_sql() {
     let rule = |source: &Source| {

@@ -1,9 +1,10 @@
 //! Checks that the modules of `src` depend on each other in one direction only.
 //!
-//! A module may use itself and those that its parent declares before it. Paths are written with `/` instead of `::`.
+//! A module may use itself and those that its parent declares before it. Paths are written with `/`
+//! instead of `::`.
 //!
-//! A [`Source`] is one file of `src`. Its `path` is that of its module, and `paths()` returns the paths that its code uses, each
-//! with the index of its token.
+//! A [`Source`] is one file of `src`. Its `path` is that of its module, and `paths()` returns the
+//! paths that its code uses, each with the index of its token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +43,8 @@ const POSTGRES_FOLDERS: [&str; 10] = [
     "backend",
 ];
 
-/// Each entry is a folder, and those of its files that must not be part of a dependency cycle within that folder.
+/// Each entry is a folder, and those of its files that must not be part of a dependency cycle
+/// within that folder.
 const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
     ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "tracker"]),
@@ -99,7 +101,8 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
         .iter()
         .filter_map(|source| Some((source.path.strip_prefix(&prefix)?, source)))
         .collect();
-    // Finds the file that defines a path. Parents sort before their children, so the last match is the innermost.
+    // Finds the file that defines a path. Parents sort before their children, so the last match is
+    // the innermost.
     let file_of = |(_, path): (usize, String)| {
         let path = path.strip_prefix("crate/")?.strip_prefix(&prefix)?;
         members.keys().copied().rfind(|file| is_within(path, file))
@@ -164,7 +167,8 @@ fn the_listed_files_are_in_no_cycle() {
     );
 }
 
-/// Returns the violations of one made-up file, if the layers under `prefix` are `low`, `middle` and `high`.
+/// Returns the violations of one made-up file, if the layers under `prefix` are `low`, `middle` and
+/// `high`.
 fn violations_in(prefix: &str, path: &str, text: &str) -> Vec<String> {
     order_violations(prefix, &["low", "middle", "high"], &[Source::new(path, text)])
 }

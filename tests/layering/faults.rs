@@ -1,4 +1,5 @@
-//! Checks that some test uses each sabotage fault, because a deliberate bug that no test enables proves nothing.
+//! Checks that some test uses each sabotage fault, because a deliberate bug that no test enables
+//! proves nothing.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,8 @@ fn rust_text(path: &Path) -> String {
     }
 }
 
-/// Returns the variants of the enum `Fault` in `definition` that `tests` names neither as a path nor as a snake-case string.
+/// Returns the variants of the enum `Fault` in `definition` that `tests` names neither as a path
+/// nor as a snake-case string.
 fn unused_faults(definition: &str, tests: &str) -> Vec<String> {
     let (_, after_header) = definition.split_once("pub enum Fault {").unwrap();
     let (body, _) = after_header.split_once("\n}").unwrap();
@@ -26,8 +28,8 @@ fn unused_faults(definition: &str, tests: &str) -> Vec<String> {
         .filter_map(|line| line.trim().strip_suffix(','))
         .filter(|line| !line.contains(' '));
 
-    // A test names a fault either by its variant or as a string in snake case. Without its underscores, that string equals the
-    // variant's name in lower case.
+    // A test names a fault either by its variant or as a string in snake case. Without its
+    // underscores, that string equals the variant's name in lower case.
     let tests = tests.replace('_', "");
     let is_used = |name: &&str| {
         tests.contains(&format!("Fault::{name}"))

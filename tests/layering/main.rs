@@ -1,12 +1,15 @@
 //! Enforces the architecture: the order of modules, and what each layer must not contain.
 //!
-//! The sources are read as tokens, so comments may refer to anything. Every rule is also run on an example that
-//! violates it. Only `std` is used, so `rustc --test` can compile this file on its own.
+//! The sources are read as tokens, so comments may refer to anything. Every rule is also run on an
+//! example that violates it. Only `std` is used, so `rustc --test` can compile this file on its
+//! own.
 //!
-//! - `source` splits the files of `src` into tokens, and resolves their paths, for the other modules.
+//! - `source` splits the files of `src` into tokens, and resolves their paths, for the other
+//!   modules.
 //! - `dependencies` checks that modules depend on each other in one direction only.
 //! - `boundaries` checks for what is forbidden in a layer, such as a clock in the core.
-//! - `names` checks that type names are unique within a top-level folder, and that no file is named `mod.rs`.
+//! - `names` checks that type names are unique within a top-level folder, and that no file is named
+//!   `mod.rs`.
 //! - `faults` checks that some test enables each sabotage.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on purpose")]

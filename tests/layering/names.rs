@@ -1,4 +1,5 @@
-//! Checks two naming rules in `src`: type names are unique within a top-level folder, and no file is named `mod.rs`.
+//! Checks two naming rules in `src`: type names are unique within a top-level folder, and no file
+//! is named `mod.rs`.
 //!
 //! A [`Source`] is a tokenized file. Its path is relative to `src`, and lacks `.rs`.
 
@@ -24,7 +25,8 @@ fn types(source: &Source) -> Vec<&str> {
     found
 }
 
-/// Reports type names that are defined twice in one top-level folder. Different sinks may use the same name.
+/// Reports type names that are defined twice in one top-level folder. Different sinks may use the
+/// same name.
 fn duplicates(sources: &[Source]) -> Vec<String> {
     // Maps a top-level folder and a type name to the files that define such a type.
     let mut defined: BTreeMap<_, Vec<&str>> = BTreeMap::new();

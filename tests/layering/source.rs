@@ -1,6 +1,8 @@
-//! Splits the files of `src` into tokens, and resolves the Rust paths in them, for the layering tests.
+//! Splits the files of `src` into tokens, and resolves the Rust paths in them, for the layering
+//! tests.
 //!
-//! Comments and whitespace are dropped. Paths are written with `/` instead of `::`, so that they compare with file names.
+//! Comments and whitespace are dropped. Paths are written with `/` instead of `::`, so that they
+//! compare with file names.
 
 use std::fs;
 use std::path::Path;
@@ -68,7 +70,8 @@ impl Source {
             .then(|| self.token_text(index + 1))
     }
 
-    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Groups, `self` and `super` are resolved.
+    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Groups,
+    /// `self` and `super` are resolved.
     pub fn paths(&self) -> Vec<(usize, String)> {
         let mut paths = Vec::new();
         let mut index = 0;
@@ -135,8 +138,9 @@ impl Source {
         index + 1
     }
 
-    /// Returns the index of the first token after the item or field that starts at `start`. An item ends with its own `}`, `;` or `,`,
-    /// or else just before the closing bracket of whatever encloses it.
+    /// Returns the index of the first token after the item or field that starts at `start`. An item
+    /// ends with its own `}`, `;` or `,`, or else just before the closing bracket of whatever
+    /// encloses it.
     fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
         for index in start..self.tokens.len() {
@@ -190,7 +194,8 @@ fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// Returns the length in bytes of the token, comment or whitespace character at the start of `text`.
+/// Returns the length in bytes of the token, comment or whitespace character at the start of
+/// `text`.
 fn token_length(text: &str) -> usize {
     // Returns the length up to and including the first `end` at or after the offset `from`.
     let length_through = |from: usize, end: &str| {
@@ -211,8 +216,9 @@ fn token_length(text: &str) -> usize {
         ('/', Some('/'), _) => length_through(2, "\n"),
         ('/', Some('*'), _) => length_through(2, "*/"),
         (':', Some(':'), _) => 2,
-        // These are character literals, with and without an escape. A lifetime matches neither. With an escape, the search skips
-        // the opening quote, the backslash and the escaped character, which may itself be a quote.
+        // These are character literals, with and without an escape. A lifetime matches neither.
+        // With an escape, the search skips the opening quote, the backslash and the escaped
+        // character, which may itself be a quote.
         ('\'', Some('\\'), _) => length_through(3, "'"),
         ('\'', _, Some('\'')) => length_through(1, "'"),
         ('"', ..) => {

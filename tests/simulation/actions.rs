@@ -1,9 +1,12 @@
-//! Defines the input of the core's simulation: a *history*, which is a configuration and a list of actions.
+//! Defines the input of the core's simulation: a *history*, which is a configuration and a list of
+//! actions.
 //!
-//! Histories are generated from a seed, or scripted in a test. Items marked "Never generated" occur only in scripts.
-//! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
+//! Histories are generated from a seed, or scripted in a test. Items marked "Never generated" occur
+//! only in scripts. An action that does not apply does nothing, so a failing history can be shrunk
+//! by removing any of its actions.
 //!
-//! The *standby* here is the database's synchronous standby server. The `Expect…` actions are assertions.
+//! The *standby* here is the database's synchronous standby server. The `Expect…` actions are
+//! assertions.
 
 use std::fmt;
 
@@ -13,7 +16,8 @@ pub struct History {
     pub actions: Vec<Action>,
 }
 
-/// Formats the history as a call of `replay`, which can be pasted into a regression test to run it again.
+/// Formats the history as a call of `replay`, which can be pasted into a regression test to run it
+/// again.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "replay(&{:?}, &{:?});", self.settings, self.actions)
@@ -23,11 +27,13 @@ impl fmt::Display for History {
 /// A deviation from the default configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Setting {
-    /// Sets the routes' policy `refused`, which decides what happens to a rejected event, to this value.
+    /// Sets the routes' policy `refused`, which decides what happens to a rejected event, to this
+    /// value.
     Refused(&'static str),
     /// The routes send rejected events to a dead-letter topic.
     DeadLetterTopic,
-    /// The route of this topic has `refused: halt`, whatever the policy of the others. Never generated.
+    /// The route of this topic has `refused: halt`, whatever the policy of the others. Never
+    /// generated.
     HaltingRoute(Topic),
     /// Sets `parking.max_attempts` to 2.
     AttemptLimit,
@@ -37,30 +43,36 @@ pub enum Setting {
     SmallWindow,
     /// Sets `parking.max_events` to 3.
     SmallStore,
-    /// Sets `parking.max_events` to 2,000, so that a key can have more parked events than the relay reads back at once. Never generated.
+    /// Sets `parking.max_events` to 2,000, so that a key can have more parked events than the relay
+    /// reads back at once. Never generated.
     MediumStore,
     /// Sets `max_rate` to 20 events per second.
     RateLimit,
-    /// The Kafka client is faulty: it reports events as purged from its queue, and sends them anyway. Never generated.
+    /// The Kafka client is faulty: it reports events as purged from its queue, and sends them
+    /// anyway. Never generated.
     LeakyClient,
-    /// A resend starts sending without waiting until the table's existing rows are confirmed. This lets a short history mix first
-    /// deliveries with resent events. Never generated.
+    /// A resend starts sending without waiting until the table's existing rows are confirmed. This
+    /// lets a short history mix first deliveries with resent events. Never generated.
     ResendDuringBacklog,
     /// The store keeps receipts.
     Receipts,
-    /// A webhook takes RabbitMQ's place. It has a limit on concurrent requests, can fail with an unknown outcome, and
-    /// deduplicates resent events.
+    /// A webhook takes RabbitMQ's place. It has a limit on concurrent requests, can fail with an
+    /// unknown outcome, and deduplicates resent events.
     Webhook,
-    /// With [`Setting::Webhook`], that sink sends several events in one request, like the sink for an SQS FIFO queue.
+    /// With [`Setting::Webhook`], that sink sends several events in one request, like the sink for
+    /// an SQS FIFO queue.
     RequestBatches,
-    /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process knows only the first version until
-    /// it refreshes the schema.
+    /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process
+    /// knows only the first version until it refreshes the schema.
     Registry,
-    /// The server limits the age of its log, so the length of an outage starts the parking, and the WAL budget is never reached.
+    /// The server limits the age of its log, so the length of an outage starts the parking, and the
+    /// WAL budget is never reached.
     MaxOutage,
-    /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
+    /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose
+    /// last record is two hours old.
     KafkaBatches,
-    /// With [`Setting::KafkaBatches`], the broker forgets a producer after this many minutes instead. Never generated.
+    /// With [`Setting::KafkaBatches`], the broker forgets a producer after this many minutes
+    /// instead. Never generated.
     ProducerExpiryMinutes(u32),
 }
 
@@ -114,8 +126,8 @@ pub enum Kind {
     Poison,
     /// The sink's client rejects it without sending it, until [`Action::AcceptPoison`].
     Unsendable,
-    /// The router rejects it, for one of two reasons: an event with an even ID exceeds `max_event_size`, and one with an odd ID
-    /// violates the JSON Schema instead.
+    /// The router rejects it, for one of two reasons: an event with an even ID exceeds
+    /// `max_event_size`, and one with an odd ID violates the JSON Schema instead.
     Oversized,
     /// With [`Setting::Registry`], only the schema's second version accepts it.
     Evolved,
@@ -123,14 +135,15 @@ pub enum Kind {
     Unmatched,
     /// Its route drops it.
     Filtered,
-    /// A migration has replaced the column of its key, so its row has a column hold until [`ConfigEdit::SetFormerColumns`].
+    /// A migration has replaced the column of its key, so its row has a column hold until
+    /// [`ConfigEdit::SetFormerColumns`].
     Migrated,
 }
 
 /// One step of a history.
 ///
-/// A `usize` without further explanation selects one of the items to which the action can apply, such as the messages in flight.
-/// It is an index that wraps around, so every value is valid.
+/// A `usize` without further explanation selects one of the items to which the action can apply,
+/// such as the messages in flight. It is an index that wraps around, so every value is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Adds an event to the application's open transaction.
@@ -144,9 +157,11 @@ pub enum Action {
     Wait(u64),
     /// Performs `RunSource`, `RunSink` for both sinks, and `RunStore`.
     Run,
-    /// Commits the application's open transaction, and lets the core read as many changes as it accepts.
+    /// Commits the application's open transaction, and lets the core read as many changes as it
+    /// accepts.
     RunSource,
-    /// The broker stores and acknowledges every message in flight, and the core takes the sink's reports.
+    /// The broker stores and acknowledges every message in flight, and the core takes the sink's
+    /// reports.
     RunSink(Broker),
     /// The store executes its pending jobs, and the core takes the answers.
     RunStore,
@@ -159,11 +174,13 @@ pub enum Action {
     AckOnly(Broker, usize),
     /// RabbitMQ nacks a message.
     Nack(usize),
-    /// Kafka answers a batch with an error. This and the next two actions need [`Setting::KafkaBatches`].
+    /// Kafka answers a batch with an error. This and the next two actions need
+    /// [`Setting::KafkaBatches`].
     FailBatch(usize, BatchError),
     /// From now on, records are this many minutes old when Kafka's client gets them.
     Backdate(u32),
-    /// The broker forgets the producer however recent its records are, which the sink cannot foresee. Never generated.
+    /// The broker forgets the producer however recent its records are, which the sink cannot
+    /// foresee. Never generated.
     EvictProducer,
     /// The core takes the sinks' reports.
     Reports,
@@ -175,16 +192,18 @@ pub enum Action {
     /// The topic loses its replicas, or the queue its quorum.
     Unavailable(Topic),
     Degrade(Topic, Degradation),
-    /// Checks that destinations are isolated: it degrades the topic, commits events to it, and asserts that healthy events are still
-    /// delivered promptly. The check is skipped unless the relay is idle.
+    /// Checks that destinations are isolated: it degrades the topic, commits events to it, and
+    /// asserts that healthy events are still delivered promptly. The check is skipped unless
+    /// the relay is idle.
     Isolate(Topic, Degradation),
     /// Ends `Deny`, `Unavailable` and `Degrade`.
     Allow(Topic),
-    /// If the relay is idle: all topics of this broker become unavailable, the other broker goes down, and this many
-    /// events are committed. The relay must report `blocked` and park nothing.
+    /// If the relay is idle: all topics of this broker become unavailable, the other broker goes
+    /// down, and this many events are committed. The relay must report `blocked` and park
+    /// nothing.
     Outage(Broker, u8),
-    /// Begins like `Outage`, with this broker also down if the flag is set, and then writes more WAL than the budget.
-    /// The confirmed position must pass every event.
+    /// Begins like `Outage`, with this broker also down if the flag is set, and then writes more
+    /// WAL than the budget. The confirmed position must pass every event.
     LongOutage(Broker, u8, bool),
     /// Other tables write this many bytes of WAL.
     OtherWal(u64),
@@ -192,7 +211,8 @@ pub enum Action {
     ExpectConfirmed,
     /// The sink must have this many unacknowledged messages. Never generated.
     ExpectInFlight(Broker, usize),
-    /// Delivers everything that waits, and checks that every key and the confirmed position keep moving. Never generated.
+    /// Delivers everything that waits, and checks that every key and the confirmed position keep
+    /// moving. Never generated.
     ExpectSteadyCatchUp,
     /// The store must have exactly this many rows. Never generated.
     ExpectStored(usize),
@@ -203,14 +223,16 @@ pub enum Action {
     AddPartition,
     /// Starts a refresh of the schema if one is due, or else answers the pending one.
     RefreshSchema,
-    /// Adds or removes a latest schema version with an encryption rule. A restart of the relay also removes it.
+    /// Adds or removes a latest schema version with an encryption rule. A restart of the relay also
+    /// removes it.
     SetEncryptionRule(bool),
 
     /// The store executes its next job.
     Execute(Execution),
     /// The core takes the store's next answer.
     Answer,
-    /// The store queues an answer which says that all its writes so far are durable. This does nothing while the standby is lost.
+    /// The store queues an answer which says that all its writes so far are durable. This does
+    /// nothing while the standby is lost.
     ReportDurable,
 
     /// An operator pauses the broker's sink.
@@ -226,16 +248,19 @@ pub enum Action {
     Skip(usize),
     /// Skips the events that only an operator can resolve.
     SkipUndeliverable,
-    /// Starts or continues a resend. The number has two uses, so that one random value can vary both cases:
+    /// Starts or continues a resend. The number has two uses, so that one random value can vary
+    /// both cases:
     ///
-    /// - If no resend is running, an even number requests a resend of that key, and an odd number a resend of all keys.
+    /// - If no resend is running, an even number requests a resend of that key, and an odd number a
+    ///   resend of all keys.
     /// - If a resend is running, it advances by some steps. A higher number gives more steps.
     Resend(Key),
     CancelResend,
     FailResendQuery,
     /// The application deletes the nth newest row during a resend.
     DeleteRow(usize),
-    /// Commits begin to wait for a synchronous standby. The slot streams them, but queries do not see them.
+    /// Commits begin to wait for a synchronous standby. The slot streams them, but queries do not
+    /// see them.
     LoseStandby,
     RestoreStandby,
 
@@ -249,15 +274,17 @@ pub enum Action {
     Takeover,
     /// Restarts the process with a changed configuration, unless another process is frozen.
     Reconfigure(ConfigEdit),
-    /// Starts a session that reads up to this many unconfirmed events from their table instead of the WAL.
+    /// Starts a session that reads up to this many unconfirmed events from their table instead of
+    /// the WAL.
     ReadTable(usize),
     /// Ends all faults and pauses.
     Heal,
 }
 
 impl Action {
-    /// Returns whether the action counts as a fault, which means that it might keep a resend from reaching a key's newest event.
-    /// Even `Wait` counts, because a request may time out meanwhile.
+    /// Returns whether the action counts as a fault, which means that it might keep a resend from
+    /// reaching a key's newest event. Even `Wait` counts, because a request may time out
+    /// meanwhile.
     pub fn is_fault(self) -> bool {
         !matches!(
             self,
@@ -303,9 +330,11 @@ pub enum Execution {
     Failed,
     /// Commits, but the connection is lost before the result arrives.
     Uncertain,
-    /// Succeeds in part. A job that reads parked events returns only one. A job that parks events omits the oversized ones: their
-    /// payloads are not in memory, and it does not find the outbox rows from which to copy them.
+    /// Succeeds in part. A job that reads parked events returns only one. A job that parks events
+    /// omits the oversized ones: their payloads are not in memory, and it does not find the
+    /// outbox rows from which to copy them.
     Partial,
-    /// A job that parks events omits the first of them, as if another event were already stored at the same place. Never generated.
+    /// A job that parks events omits the first of them, as if another event were already stored at
+    /// the same place. Never generated.
     OmitsFirst,
 }

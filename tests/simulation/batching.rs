@@ -1,18 +1,22 @@
-//! Tests adaptive batching, which decides when the core hands events to a sink, with scripted simulations.
+//! Tests adaptive batching, which decides when the core hands events to a sink, with scripted
+//! simulations.
 //!
-//! `replay` takes settings and actions. `Insert` takes a key, a topic and a kind, and `Wait` takes milliseconds.
-//! `RunSource` lets the core read, `RunSink` acknowledges what is in flight, and `Run` does both. `ExpectInFlight` asserts how many
-//! unacknowledged messages a sink has. `Stop` asks the relay to shut down.
+//! `replay` takes settings and actions. `Insert` takes a key, a topic and a kind, and `Wait` takes
+//! milliseconds. `RunSource` lets the core read, `RunSink` acknowledges what is in flight, and
+//! `Run` does both. `ExpectInFlight` asserts how many unacknowledged messages a sink has. `Stop`
+//! asks the relay to shut down.
 //!
-//! All simulated commit times are near zero, and an event that is read over 250 ms after its commit counts as a backlog.
-//! An initial `Wait(1000)` therefore turns all events into a backlog, whereas they are *live* without it.
+//! All simulated commit times are near zero, and an event that is read over 250 ms after its commit
+//! counts as a backlog. An initial `Wait(1000)` therefore turns all events into a backlog, whereas
+//! they are *live* without it.
 
 use crate::actions::Action::{self, ExpectInFlight, Insert, Run, RunSink, RunSource, Stop, Wait};
 use crate::actions::Broker::{self, Kafka, RabbitMq};
 use crate::actions::Kind::Valid;
 use crate::regressions::replay;
 
-/// Returns actions that deliver one event, which must be sent immediately, and read another after `pause_ms`.
+/// Returns actions that deliver one event, which must be sent immediately, and read another after
+/// `pause_ms`.
 fn deliver_one_and_read_next(broker: Broker, pause_ms: u64) -> Vec<Action> {
     // Topics 0 and 1 are routed to Kafka, and 2 and 3 to RabbitMQ.
     let topic = if broker == Kafka { 0 } else { 2 };
@@ -30,8 +34,8 @@ fn a_live_event_is_sent_immediately() {
 
 #[test]
 fn a_backlog_is_sent_by_the_timer_within_max_delay() {
-    // The event waits for its batch to fill. The default `max_delay` is 40 ms, of which the WAL reader and the Kafka client get a
-    // part, so the core must send the event within 35 ms.
+    // The event waits for its batch to fill. The default `max_delay` is 40 ms, of which the WAL
+    // reader and the Kafka client get a part, so the core must send the event within 35 ms.
     let lingers_then_sent = vec![ExpectInFlight(Kafka, 0), Wait(35), ExpectInFlight(Kafka, 1)];
     replay(
         &[],

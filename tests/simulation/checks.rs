@@ -1,17 +1,21 @@
 //! Checks the numbered guarantees of `docs/internals/guarantees.md` during the core's simulation.
 //!
-//! The `observe_` methods record what the simulated source, store and brokers have seen, as [`EventFacts`]. The `check_`
-//! methods judge the relay by those facts, and return a [`Violation`] if it has broken a guarantee.
+//! The `observe_` methods record what the simulated source, store and brokers have seen, as
+//! [`EventFacts`]. The `check_` methods judge the relay by those facts, and return a [`Violation`]
+//! if it has broken a guarantee.
 //!
-//! An event's ID is its index in commit order. A message without a topic went to the dead-letter topic. A relay is
-//! *superseded* once another process has taken over. `coverage` only counts which situations the simulation has reached.
-//! [`World`] is the whole simulation: the committed events in `wal`, the `store`, and the `messages` that the brokers hold.
+//! An event's ID is its index in commit order. A message without a topic went to the dead-letter
+//! topic. A relay is *superseded* once another process has taken over. `coverage` only counts which
+//! situations the simulation has reached. [`World`] is the whole simulation: the committed events
+//! in `wal`, the `store`, and the `messages` that the brokers hold.
 //!
-//! Each event has a [`Kind`], which decides how it is treated. The broker rejects `Poison`, the sink's client `Unsendable`, and the
-//! router `Oversized`. `Unmatched` has no route, `Filtered` is dropped by its route, and `Evolved` needs a newer schema version.
-//! `Setting::Refused` is the routes' policy for rejected events.
+//! Each event has a [`Kind`], which decides how it is treated. The broker rejects `Poison`, the
+//! sink's client `Unsendable`, and the router `Oversized`. `Unmatched` has no route, `Filtered` is
+//! dropped by its route, and `Evolved` needs a newer schema version. `Setting::Refused` is the
+//! routes' policy for rejected events.
 //!
-//! `trace` only notes a step for debugging. `coverage.exempt` counts a case in which a check is waived.
+//! `trace` only notes a step for debugging. `coverage.exempt` counts a case in which a check is
+//! waived.
 
 use std::fmt;
 use std::ops::Range;
@@ -90,7 +94,8 @@ impl fmt::Display for Violation {
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
-/// Returns a [`Violation`] of the given [`Check`], with a formatted message, unless the condition holds.
+/// Returns a [`Violation`] of the given [`Check`], with a formatted message, unless the condition
+/// holds.
 macro_rules! ensure {
     ($check:ident, $holds:expr, $($detail:tt)*) => {
         let holds: bool = $holds;
@@ -106,21 +111,25 @@ pub(crate) use ensure;
 pub struct EventFacts {
     /// A broker has stored the event in its own topic. A resend or a dead letter does not count.
     pub is_written: bool,
-    /// The later events of its key need not wait for it, because it was skipped, or the configuration lets the relay give up on it.
+    /// The later events of its key need not wait for it, because it was skipped, or the
+    /// configuration lets the relay give up on it.
     pub is_abandoned: bool,
     /// It was dropped by policy, skipped, or sent as a dead letter.
     pub is_disposed: bool,
     pub was_rejected: bool,
-    /// A sink has rejected it, possibly during a resend, and its route drops or dead-letters rejected events. The last record of its
-    /// key may then be an older event.
+    /// A sink has rejected it, possibly during a resend, and its route drops or dead-letters
+    /// rejected events. The last record of its key may then be an older event.
     pub is_discarded: bool,
-    /// A duplicate is allowed, because the outcome of an attempt was lost, or a skip warned that it may have been delivered.
+    /// A duplicate is allowed, because the outcome of an attempt was lost, or a skip warned that
+    /// it may have been delivered.
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
-    /// It was in flight in a relay that was superseded, so it may reach the broker after events that the successor has sent.
+    /// It was in flight in a relay that was superseded, so it may reach the broker after events
+    /// that the successor has sent.
     pub may_be_late: bool,
-    /// The WAL position after the write that put the event into the store of parked events. It is `None` while the event is not there.
+    /// The WAL position after the write that put the event into the store of parked events. It is
+    /// `None` while the event is not there.
     pub stored_at: Option<Position>,
     /// The event is in the store of parked events, or was there earlier.
     pub was_stored: bool,
@@ -138,7 +147,8 @@ impl World<'_> {
         self.wal.commit();
         let first = self.facts.len();
         for event in &self.wal.events[first..] {
-            // Only two kinds are decided at once: the router rejects an `Oversized` event, and a route drops a `Filtered` one.
+            // Only two kinds are decided at once: the router rejects an `Oversized` event, and a
+            // route drops a `Filtered` one.
             let is_abandoned = match event.kind {
                 Kind::Valid
                 | Kind::Evolved
@@ -191,7 +201,8 @@ impl World<'_> {
 
     /// Records what a simulated sink has done, and checks each message that a broker has stored.
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
-        // Remember rejections and nacks, because they justify a resend that later lists a key as incomplete.
+        // Remember rejections and nacks, because they justify a resend that later lists a key as
+        // incomplete.
         self.observe_resend_failure(&observation);
         match observation {
             Observation::Reached(situation) => self.coverage.record(situation),
@@ -227,8 +238,9 @@ impl World<'_> {
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                // Check the order of a resent message. Brokers keep every message, but the simulated webhook deduplicates: it does not
-                // keep an event that the same resend has already delivered.
+                // Check the order of a resent message. Brokers keep every message, but the
+                // simulated webhook deduplicates: it does not keep an event that
+                // the same resend has already delivered.
                 let is_kept = self.check_and_deduplicate(&message)?;
                 if is_kept {
                     self.messages.push(message);
@@ -249,8 +261,8 @@ impl World<'_> {
         }
         self.observe_store();
 
-        // For coverage, look for a key that has parked events both with and without a route, and for a backfill (`table_read`) that
-        // parks events.
+        // For coverage, look for a key that has parked events both with and without a route, and
+        // for a backfill (`table_read`) that parks events.
         let parked = || {
             self.store
                 .rows
@@ -269,15 +281,18 @@ impl World<'_> {
 
     /// Updates each event's facts from its row in the store.
     pub fn observe_store(&mut self) {
-        // This is the WAL position after the latest write. During a backfill it is zero, because no write has to wait for a standby.
+        // This is the WAL position after the latest write. During a backfill it is zero, because no
+        // write has to wait for a standby.
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let parked_state = self.store.rows.get(&event.place).map(|row| row.state);
-            // The event may be delivered again once it is no longer stored as skipped, for example after an operator's retry.
+            // The event may be delivered again once it is no longer stored as skipped, for example
+            // after an operator's retry.
             if parked_state != Some(ParkedState::Skipped) {
                 facts.is_retracted = false;
             }
-            // The row of a halted event is only a copy for the operator to inspect, and does not settle it.
+            // The row of a halted event is only a copy for the operator to inspect, and does not
+            // settle it.
             let is_stored =
                 parked_state.is_some_and(|parked_state| parked_state != ParkedState::Halted);
             if is_stored {
@@ -300,7 +315,8 @@ impl World<'_> {
         }
     }
 
-    /// Checks that a message that a broker has stored is committed, unaltered, in order and allowed (guarantees 4 to 7).
+    /// Checks that a message that a broker has stored is committed, unaltered, in order and allowed
+    /// (guarantees 4 to 7).
     fn check_message(&mut self, message: &Message) -> Checked {
         let id = message.event;
         ensure!(Delivery, id < self.facts.len(), "an event was delivered that was never committed");
@@ -329,14 +345,16 @@ impl World<'_> {
             self.check_backlog(message)?;
         } else {
             if message.follows_eviction {
-                // Kafka has unexpectedly lost the producer's sequence numbers, which excuses a reordering.
+                // Kafka has unexpectedly lost the producer's sequence numbers, which excuses a
+                // reordering.
                 self.coverage.exempt(Exemption::ProducerEvicted, 1);
             } else {
                 self.check_order(message)?;
             }
             if message.is_superseded {
-                // The message was in flight when another relay took over. Its sender could not know what the successor would skip or
-                // send, or which partitions the successor would use, so the two checks below are waived.
+                // The message was in flight when another relay took over. Its sender could not know
+                // what the successor would skip or send, or which partitions the
+                // successor would use, so the two checks below are waived.
                 self.coverage.exempt(Exemption::InFlightAtTakeover, 1);
             } else {
                 self.check_new_partition(message)?;
@@ -349,7 +367,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that the event was not skipped or dead-lettered, and that this session repeats it only for a reason.
+    /// Checks that the event was not skipped or dead-lettered, and that this session repeats it
+    /// only for a reason.
     fn check_delivery_allowed(&self, id: usize) -> Checked {
         let facts = self.facts[id];
         ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
@@ -371,8 +390,9 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks the relay's reply to a request that skipped the events `ids`. The reply warns that `in_doubt` of them may have
-    /// been delivered, which must cover those that were. `in_flight` lists the events that the sinks' clients still have.
+    /// Checks the relay's reply to a request that skipped the events `ids`. The reply warns that
+    /// `in_doubt` of them may have been delivered, which must cover those that were.
+    /// `in_flight` lists the events that the sinks' clients still have.
     pub fn check_skip(&mut self, ids: &[usize], in_flight: &[usize], in_doubt: u64) -> Checked {
         self.coverage.record_if(Reached::SkippedInDoubt, in_doubt > 0);
         let written: Vec<_> =
@@ -383,7 +403,8 @@ impl World<'_> {
             "a skip warned of {in_doubt} events, but a broker has {written:?}"
         );
         for id in ids {
-            // The warning covers the events that a broker has or may still get. The operator may retry those, which causes duplicates.
+            // The warning covers the events that a broker has or may still get. The operator may
+            // retry those, which causes duplicates.
             let is_doubtful = in_doubt > 0 && (written.contains(id) || in_flight.contains(id));
             if is_doubtful {
                 self.facts[*id].may_repeat = true;
@@ -399,8 +420,9 @@ impl World<'_> {
         messages.iter().any(|it| it.event == id && it.topic.is_some() && !it.is_resent)
     }
 
-    /// Checks that the message has overtaken no earlier event of its key (guarantee 5). Order holds per topic in Kafka, and
-    /// across exchanges in RabbitMQ. An abandoned event may be retried out of order.
+    /// Checks that the message has overtaken no earlier event of its key (guarantee 5). Order holds
+    /// per topic in Kafka, and across exchanges in RabbitMQ. An abandoned event may be retried
+    /// out of order.
     fn check_order(&self, message: &Message) -> Checked {
         let id = message.event;
         let event = &self.wal.events[id];
@@ -412,7 +434,8 @@ impl World<'_> {
         {
             if other.key == event.key && !facts.is_written && !facts.is_abandoned {
                 let is_rabbitmq = |topic| self.routing.broker(topic) == Some(Broker::RabbitMq);
-                // An earlier event without a route or with a column hold could later be routed anywhere, so it holds back its whole key.
+                // An earlier event without a route or with a column hold could later be routed
+                // anywhere, so it holds back its whole key.
                 let must_keep_order = other.topic == event.topic
                     || self.routing.is_unmatched(other)
                     || self.routing.has_column_hold(other)
@@ -423,11 +446,13 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that a resent event does not arrive before an earlier one of its key that the relay has yet to process.
+    /// Checks that a resent event does not arrive before an earlier one of its key that the relay
+    /// has yet to process.
     fn check_backlog(&self, message: &Message) -> Checked {
         let id = message.event;
-        // A resend normally starts only once the rows that existed at its request are confirmed, which is what ensures this order.
-        // The check therefore covers only those rows of the latest resend, and not the setting `ResendDuringBacklog`, which omits the wait.
+        // A resend normally starts only once the rows that existed at its request are confirmed,
+        // which is what ensures this order. The check therefore covers only those rows of
+        // the latest resend, and not the setting `ResendDuringBacklog`, which omits the wait.
         if message.key == NO_KEY
             || !self.precedes_its_resend(message)
             || self.has_setting(Setting::ResendDuringBacklog)
@@ -448,8 +473,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks the order of a duplicate (guarantee 5). After partitions were added, it can be new to its partition, and must
-    /// then not follow a later event of its key there.
+    /// Checks the order of a duplicate (guarantee 5). After partitions were added, it can be new to
+    /// its partition, and must then not follow a later event of its key there.
     fn check_new_partition(&self, message: &Message) -> Checked {
         let id = message.event;
         let event = &self.wal.events[id];
@@ -482,7 +507,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that the confirmed position advances only past events that are settled durably (guarantees 1 and 3).
+    /// Checks that the confirmed position advances only past events that are settled durably
+    /// (guarantees 1 and 3).
     pub fn check_confirmation(&mut self, stream: &Stream, from: Position, to: Position) -> Checked {
         ensure!(Confirmation, to > from, "the position moved back from {from} to {to}");
         ensure!(Confirmation, stream.positions.contains(&to), "the source never sent {to}");
@@ -494,7 +520,8 @@ impl World<'_> {
                 facts.is_settled(),
                 "event {id} was confirmed before it was settled"
             );
-            // The relay knows that a write is durable once the stream has passed it, or the store has reported it as durable.
+            // The relay knows that a write is durable once the stream has passed it, or the store
+            // has reported it as durable.
             let durable = stream.received().max(stream.reported_durable);
             let is_durable = facts.is_written
                 || facts.is_disposed
@@ -511,7 +538,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that a confirmed event has a receipt or a parked row, if receipts are enabled (guarantee 16).
+    /// Checks that a confirmed event has a receipt or a parked row, if receipts are enabled
+    /// (guarantee 16).
     fn check_accounted(&self, id: usize) -> Checked {
         ensure!(
             Receipt,
@@ -540,7 +568,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks after a store job that no confirmed event was lost, and that only abandoned ones are dead (guarantees 4 and 6).
+    /// Checks after a store job that no confirmed event was lost, and that only abandoned ones are
+    /// dead (guarantees 4 and 6).
     pub fn check_store(&self) -> Checked {
         for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
             ensure!(
@@ -564,8 +593,9 @@ impl World<'_> {
 
     /// Checks that the window bounds the core's memory (guarantee 9).
     ///
-    /// `held` is the core's own count of its events. Up to `extra` of them are outside the window, because they come from
-    /// the store, a resend or the lookahead. `read_ids` are the events that it has read, without those of the lookahead.
+    /// `held` is the core's own count of its events. Up to `extra` of them are outside the window,
+    /// because they come from the store, a resend or the lookahead. `read_ids` are the events
+    /// that it has read, without those of the lookahead.
     pub fn check_memory(&self, read_ids: Range<usize>, held: usize, extra: usize) -> Checked {
         // The source's last batch, of up to `MAX_BATCH` changes, may exceed the window.
         let limit = self.config.source.limits().window_events + MAX_BATCH;

@@ -1,21 +1,26 @@
-//! Tests the contract for stores of parked events. Every case runs against the simulation's in-memory store, PostgreSQL
-//! and Cassandra, which shows that the simulation models the real stores.
+//! Tests the contract for stores of parked events. Every case runs against the simulation's
+//! in-memory store, PostgreSQL and Cassandra, which shows that the simulation models the real
+//! stores.
 //!
-//! A *queue* is the parked events of one ordering key and sink. Events are identified by a number, which is both their ID
-//! and their commit LSN. `store.open` starts a new session whose stream begins at the given LSN. `StoreJob::Remove` takes
-//! the places to remove from their queues, and those of them that stay stored as dead letters.
+//! A *queue* is the parked events of one ordering key and sink. Events are identified by a number,
+//! which is both their ID and their commit LSN. `store.open` starts a new session whose stream
+//! begins at the given LSN. `StoreJob::Remove` takes the places to remove from their queues, and
+//! those of them that stay stored as dead letters.
 //!
 //! `subjects` defines the stores under test, except for Cassandra's.
 //!
-//! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the events that were not stored.
-//! A refusal's `letter` is set while a dead letter has yet to reach its dead-letter destination.
+//! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the
+//! events that were not stored. A refusal's `letter` is set while a dead letter has yet to reach
+//! its dead-letter destination.
 //!
-//! `store.call` runs a job and returns its answer, whereas `store.submit` only queues it. `skip` and `retry` build an operator's
-//! requests for the given IDs. These helpers are used throughout:
+//! `store.call` runs a job and returns its answer, whereas `store.submit` only queues it. `skip`
+//! and `retry` build an operator's requests for the given IDs. These helpers are used throughout:
 //!
-//! - `event(id, key)` builds a parked event for the sink `kafka`. `rejected_event(id, attempts)` and `event_in_state` use key 0.
+//! - `event(id, key)` builds a parked event for the sink `kafka`. `rejected_event(id, attempts)`
+//!   and `event_in_state` use key 0.
 //! - `queues` summarizes each queue as `(first ID, length)`.
-//! - `pages(store, first IDs, limit)` loads one page of each queue, as `(IDs, ID at which the queue continues)`.
+//! - `pages(store, first IDs, limit)` loads one page of each queue, as `(IDs, ID at which the queue
+//!   continues)`.
 
 mod cassandra;
 mod subjects;
@@ -98,7 +103,8 @@ async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(
     ] {
         park(store, [event]).await;
     }
-    // One queue with one event remains. It has the newest of the refusals, which is the one with 2 attempts.
+    // One queue with one event remains. It has the newest of the refusals, which is the one with 2
+    // attempts.
     let stored = content(store).await;
     assert_eq!((queues(&stored), stored.queues[0].sink.as_deref()), (vec![(1, 1)], Some("kafka")));
     assert_eq!(attempts(stored), 2);
@@ -128,7 +134,8 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl StoreUnderTest
         ],
     )
     .await;
-    // Key 0 has the events 1, 3 and 4. The unrouted event, and each event without a key, has a queue of its own.
+    // Key 0 has the events 1, 3 and 4. The unrouted event, and each event without a key, has a
+    // queue of its own.
     assert_eq!(queues(&content(store).await), [(1, 3), (2, 1), (5, 1), (6, 1), (7, 1)]);
     assert_eq!(
         pages(store, &[1, 2, 6], 2).await,
@@ -140,8 +147,8 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl StoreUnderTest
 async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnderTest) {
     park(store, [1, 2, 3].map(|id| event(id, 0))).await;
     let before = content(store).await.barrier;
-    // Event 1 is delivered, and event 2 becomes a dead letter. The answer counts only the delivered event, whereas the totals count
-    // the two that stay stored.
+    // Event 1 is delivered, and event 2 becomes a dead letter. The answer counts only the delivered
+    // event, whereas the totals count the two that stay stored.
     for _ in 0..2 {
         let answer = store
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
@@ -156,8 +163,8 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnde
         assert_eq!(left.totals.events, 2);
     }
 
-    // A load finds its queue through the row at the given place. Row 1 is gone, but the dead row 2 still leads to event 3.
-    // Retrying event 2 then puts it back at the head of that queue.
+    // A load finds its queue through the row at the given place. Row 1 is gone, but the dead row 2
+    // still leads to event 3. Retrying event 2 then puts it back at the head of that queue.
     assert_eq!(pages(store, &[1], WHOLE_QUEUE).await, [(vec![], None)]);
     assert_eq!(pages(store, &[2], WHOLE_QUEUE).await, [(vec![3], None)]);
     let (_, after_retry) = apply_request(store, retry(&[2])).await;
@@ -177,7 +184,8 @@ async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl StoreUnderTe
         let refusal = Refusal { letter: letter.clone(), ..refusal(0) };
         store.call(StoreJob::Remove(vec![place(1)], vec![(place(1), refusal)])).await;
         let left = content(store).await;
-        // Event 1 now waits for the dead-letter destination in a queue of its own, so event 2 heads the key's queue.
+        // Event 1 now waits for the dead-letter destination in a queue of its own, so event 2 heads
+        // the key's queue.
         assert_eq!(queues(&left), [(1, 1), (2, 1)]);
         let queue = left.queues.iter().find(|it| it.first == place(1)).unwrap();
         assert_eq!(
@@ -200,7 +208,8 @@ async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl StoreU
     let (skipped_again, _) = apply_request(store, skip(&[1])).await;
     assert!(skipped_again.is_empty());
 
-    // Neither parking, removal nor a retry of all events revives event 1. A retry returns the first ID of each affected queue.
+    // Neither parking, removal nor a retry of all events revives event 1. A retry returns the first
+    // ID of each affected queue.
     park(store, [event(1, 0)]).await;
     store.call(StoreJob::Remove(vec![place(1)], Vec::new())).await;
     let (queue_heads, _) = apply_request(store, retry_all()).await;
@@ -210,7 +219,8 @@ async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl StoreU
     assert_eq!((queue_heads, queues(&left)), (vec![1], vec![(1, 2), (3, 1)]));
 }
 
-/// The row of a halted event is only a copy for operators, because the source will deliver that event again.
+/// The row of a halted event is only a copy for operators, because the source will deliver that
+/// event again.
 async fn reopening_keeps_everything_but_halted_copies(store: &mut impl StoreUnderTest) {
     park(
         store,
@@ -223,7 +233,8 @@ async fn reopening_keeps_everything_but_halted_copies(store: &mut impl StoreUnde
     )
     .await;
     assert_eq!(redeliverable_ids(&content(store).await), [1, 2, 3]);
-    // A stream that starts at LSN 2 cannot redeliver event 1. Events 1 and 2 are still queued, and the total includes the dead event 3.
+    // A stream that starts at LSN 2 cannot redeliver event 1. Events 1 and 2 are still queued, and
+    // the total includes the dead event 3.
     let found = store.open(2).await;
     assert_eq!(
         (queues(&found), redeliverable_ids(&found), found.totals.events),
@@ -318,7 +329,8 @@ async fn load(
     }
 }
 
-/// Calls [`load`], and returns the event IDs of each page, and the ID at which its queue continues, if it does.
+/// Calls [`load`], and returns the event IDs of each page, and the ID at which its queue continues,
+/// if it does.
 async fn pages(
     store: &mut impl StoreUnderTest,
     queue_heads: &[u64],
@@ -329,7 +341,8 @@ async fn pages(
     load(store, queue_heads, limit).await.into_iter().map(summary).collect()
 }
 
-/// Applies an operator's request. Returns the IDs of the affected events, and the store's content afterwards.
+/// Applies an operator's request. Returns the IDs of the affected events, and the store's content
+/// afterwards.
 async fn apply_request(
     store: &mut impl StoreUnderTest,
     request: ParkedRequest,

@@ -1,9 +1,11 @@
-//! Counts how many simulated runs (*histories*) reach each interesting situation, such as a duplicate or a full window.
+//! Counts how many simulated runs (*histories*) reach each interesting situation, such as a
+//! duplicate or a full window.
 //!
-//! The simulations assert a minimum for each count, so a generator that no longer reaches a situation fails the test.
+//! The simulations assert a minimum for each count, so a generator that no longer reaches a
+//! situation fails the test.
 //!
-//! A key *ends on* the event whose record is the last of that key at the destination, which should be its newest event.
-//! This module also counts the events that were exempted from a check.
+//! A key *ends on* the event whose record is the last of that key at the destination, which should
+//! be its newest event. This module also counts the events that were exempted from a check.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -90,7 +92,8 @@ situations! {
     ImplicitAck, StaleBatches,
 }
 
-/// Why a check was not applied to an event. A relay is *superseded* once another process has taken over.
+/// Why a check was not applied to an event. A relay is *superseded* once another process has taken
+/// over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exemption {
     /// A relay had sent the event before it was superseded, and the broker received it afterwards.
@@ -99,13 +102,16 @@ pub enum Exemption {
     SkipAnsweredAfterTakeover,
     /// A key ends on this old event, which a superseded relay had in flight.
     LastRecordOfSupersededRelay,
-    /// A key ends on this old event, but a resend has listed the key as incomplete for that destination.
+    /// A key ends on this old event, but a resend has listed the key as incomplete for that
+    /// destination.
     KeyListedAsIncomplete,
-    /// A resend stopped in the middle of this event's key, and recorded the whole table as incomplete instead of single keys. The event
-    /// may therefore arrive out of order, or remain the last record of its key.
+    /// A resend stopped in the middle of this event's key, and recorded the whole table as
+    /// incomplete instead of single keys. The event may therefore arrive out of order, or
+    /// remain the last record of its key.
     TableListedAsIncomplete,
-    /// The event may have arrived out of order, because Kafka had dropped its producer's sequence numbers without warning. That happens
-    /// only in histories that a test spells out, and never in random ones.
+    /// The event may have arrived out of order, because Kafka had dropped its producer's sequence
+    /// numbers without warning. That happens only in histories that a test spells out, and
+    /// never in random ones.
     ProducerEvicted,
 }
 

@@ -1,4 +1,5 @@
-//! Builds the configurations, metrics and outbox rows of the simulation. What is expensive to build is cached per thread.
+//! Builds the configurations, metrics and outbox rows of the simulation. What is expensive to build
+//! is cached per thread.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,7 +17,8 @@ use pgoutbox::lsn::Lsn;
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;
 
-/// The sinks for Kafka and RabbitMQ start with the first two names. When the simulation renames them, each takes the next name.
+/// The sinks for Kafka and RabbitMQ start with the first two names. When the simulation renames
+/// them, each takes the next name.
 pub const SINK_NAMES: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
 pub const TOPIC_NAMES: [&str; TOPIC_COUNT] = ["t0", "t1", "t2", "t3"];
 
@@ -46,7 +48,8 @@ pub fn config(settings: &[Setting]) -> Rc<Config> {
     config_with_routing(settings, Routing::default())
 }
 
-/// Returns the configuration with these settings. `routing` says how the simulation has changed the routes, sinks and key.
+/// Returns the configuration with these settings. `routing` says how the simulation has changed the
+/// routes, sinks and key.
 pub fn config_with_routing(settings: &[Setting], routing: Routing) -> Rc<Config> {
     CONFIGS.with_borrow_mut(|cache| {
         Rc::clone(
@@ -62,7 +65,8 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     let mut top_level_yaml = String::new();
     let mut window_events = 64;
     let mut parking = Vec::new();
-    // A `Setting` is one way in which a simulated history departs from the defaults. `word` is the option's YAML value.
+    // A `Setting` is one way in which a simulated history departs from the defaults. `word` is the
+    // option's YAML value.
     for setting in settings {
         match setting {
             Setting::Refused(word) => policy = format!("refused: {word}"),
@@ -88,7 +92,8 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     }
     top_level_yaml += &format!("parking: {{{}}}\n", parking.join(", "));
 
-    // Each topic has a route that matches its name as the event type. A topic has no broker if its route has been removed.
+    // Each topic has a route that matches its name as the event type. A topic has no broker if its
+    // route has been removed.
     let route = |topic| {
         let name = TOPIC_NAMES[topic];
         let sink = routing.sink_name(routing.broker(topic)?);
@@ -101,7 +106,8 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     let routes: String = (0..TOPIC_COUNT).filter_map(route).collect();
 
     let [first, second] = Broker::ALL.map(|broker| routing.sink_name(broker));
-    // Both sinks can be configured as Kafka, because the core learns a sink's behavior from its simulated client.
+    // Both sinks can be configured as Kafka, because the core learns a sink's behavior from its
+    // simulated client.
     let text = format!(
         "source: {{postgres: {{url: unused, slot: simulation}}}}
 sinks: {{{first}: {{kafka: {{brokers: 'unused:1'}}}}, {second}: {{kafka: {{brokers: 'unused:1'}}}}}}
@@ -126,18 +132,21 @@ routes:
     config
 }
 
-/// Returns the payload for an event of this kind. The simulated brokers decide by the payload whether to reject it.
+/// Returns the payload for an event of this kind. The simulated brokers decide by the payload
+/// whether to reject it.
 pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Poison => b"\"poison\"",
         Kind::Unsendable => b"\"unsendable\"",
-        // The simulated registry's schema accepts only strings at first. This number becomes valid with the schema's second version.
+        // The simulated registry's schema accepts only strings at first. This number becomes valid
+        // with the schema's second version.
         Kind::Evolved => b"2",
         _ => b"\"valid\"",
     }
 }
 
-/// Builds the outbox row of an event. Its event type selects the route, and its aggregate ID is `key` as a single digit.
+/// Builds the outbox row of an event. Its event type selects the route, and its aggregate ID is
+/// `key` as a single digit.
 pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
     let event_type = match kind {
         Kind::Unmatched => "unmatched",
@@ -145,8 +154,9 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         _ => TOPIC_NAMES[topic],
     };
     let payload = match kind {
-        // This kind stands for any event that the router rejects, and the ID alternates between two reasons. An array violates the
-        // JSON Schema. `Omitted` has only the size of a value that was too large to read, here 1 GiB, which exceeds `max_event_size`.
+        // This kind stands for any event that the router rejects, and the ID alternates between two
+        // reasons. An array violates the JSON Schema. `Omitted` has only the size of a
+        // value that was too large to read, here 1 GiB, which exceeds `max_event_size`.
         Kind::Oversized if id % 2 == 1 => Value::Text(b"[]"),
         Kind::Oversized => Value::Omitted(1 << 30),
         _ => Value::Text(payload(kind)),
@@ -168,7 +178,8 @@ pub fn ordinary_shape() -> Arc<Shape> {
     SHAPE.with(Arc::clone)
 }
 
-/// Returns the shape of a row that has its aggregate ID in a column which the configuration does not know.
+/// Returns the shape of a row that has its aggregate ID in a column which the configuration does
+/// not know.
 pub fn shape_with_column_hold() -> Arc<Shape> {
     let names = ["id", "aggregate_type", "job_id", "type", "payload"];
     let columns = names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID });
@@ -183,7 +194,8 @@ pub fn shape_with_column_hold() -> Arc<Shape> {
     Arc::new(shape)
 }
 
-/// Returns the values of the ordering key, which are the aggregate type and ID, or `None` for an event without a key.
+/// Returns the values of the ordering key, which are the aggregate type and ID, or `None` for an
+/// event without a key.
 pub fn key_parts(key: Key) -> Option<Vec<Option<Bytes>>> {
     (key != NO_KEY).then(|| vec![Some("order".into()), Some(key.to_string().into())])
 }

@@ -1,7 +1,9 @@
-//! Turns a seed into a *history* for the core's simulation: a list of settings and a list of actions.
+//! Turns a seed into a *history* for the core's simulation: a list of settings and a list of
+//! actions.
 //!
-//! Each history enables a random subset of the faults (swarm testing). Frequent crashes would otherwise keep every
-//! history away from the states that take many steps to reach. The same seed always gives the same history.
+//! Each history enables a random subset of the faults (swarm testing). Frequent crashes would
+//! otherwise keep every history away from the states that take many steps to reach. The same seed
+//! always gives the same history.
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
@@ -13,7 +15,8 @@ use crate::actions::{
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
-/// Draws the actions of one history from its keys, topics and kinds of event. A repeated entry is more likely.
+/// Draws the actions of one history from its keys, topics and kinds of event. A repeated entry is
+/// more likely.
 struct Generator {
     rng: SmallRng,
     keys: Vec<u8>,
@@ -31,15 +34,18 @@ const CHOICES: &[Choice] = &[
     (5, 1.0, |it| Action::Read(it.rng.random_range(1..=MAX_BATCH))),
     // The confirmed position reaches the slot.
     (2, 0.5, |_| Action::SavePosition),
-    // The clock advances by this many milliseconds. The values range from a batching delay to a long backoff.
+    // The clock advances by this many milliseconds. The values range from a batching delay to a
+    // long backoff.
     (10, 1.0, |it| Action::Wait(pick(&mut it.rng, &[30, 250, 1000, 3000, 11_000, 11_000, 60_000]))),
-    // `Run` lets the source, the sinks and the store do their pending work. The next three run only one of them.
+    // `Run` lets the source, the sinks and the store do their pending work. The next three run
+    // only one of them.
     (12, 0.7, |_| Action::Run),
     (6, 1.0, |_| Action::RunSource),
     (8, 1.0, |it| Action::RunSink(it.broker())),
     (6, 0.8, |_| Action::RunStore),
-    // A broker stores, acknowledges or nacks a single message, and `Reports` passes the sinks' reports to the core.
-    // With `AckOnly`, the broker stores all messages in flight, but acknowledges only one.
+    // A broker stores, acknowledges or nacks a single message, and `Reports` passes the sinks'
+    // reports to the core. With `AckOnly`, the broker stores all messages in flight, but
+    // acknowledges only one.
     (5, 0.7, |it| Action::Write(it.broker(), it.candidate_index())),
     (4, 0.7, |it| Action::Ack(it.broker(), it.candidate_index())),
     (4, 0.5, |it| Action::AckOnly(it.broker(), it.candidate_index())),
@@ -54,14 +60,16 @@ const CHOICES: &[Choice] = &[
     (1, 0.3, Generator::outage),
     // Other tables write this many bytes of WAL.
     (3, 0.4, |it| Action::OtherWal(WAL_BUDGET * pick(&mut it.rng, &[1, 3, 100]))),
-    // A topic hangs, is slow, throttles or fails some keys. `Allow` ends that, and also ends `Deny` and `Unavailable`.
+    // A topic hangs, is slow, throttles or fails some keys. `Allow` ends that, and also ends
+    // `Deny` and `Unavailable`.
     (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
     // This sets whether the brokers accept poison events.
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
-    // The store executes its next job with this outcome, and `Answer` passes its next answer to the core. An `Uncertain` job commits, but
-    // its result is lost. A `Partial` one reads or parks only some of its events.
+    // The store executes its next job with this outcome, and `Answer` passes its next answer to
+    // the core. An `Uncertain` job commits, but its result is lost. A `Partial` one reads or
+    // parks only some of its events.
     (3, 1.0, |_| Action::Execute(Execution::Complete)),
     (4, 0.3, |_| Action::Execute(Execution::Failed)),
     (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
@@ -77,7 +85,8 @@ const CHOICES: &[Choice] = &[
     (1, 0.4, |_| Action::CancelResend),
     (1, 0.2, |_| Action::FailResendQuery),
     (1, 0.2, |it| Action::DeleteRow(it.candidate_index())),
-    // With `LoseSource`, the source's stream ends by itself. With `Disconnect`, the relay is told to end it.
+    // With `LoseSource`, the source's stream ends by itself. With `Disconnect`, the relay is told
+    // to end it.
     (1, 0.25, |_| Action::LoseSource),
     (1, 0.25, |_| Action::Disconnect),
     (1, 0.25, |_| Action::Stop),
@@ -88,10 +97,12 @@ const CHOICES: &[Choice] = &[
     (2, 0.25, |it| Action::ReadTable(1 + it.candidate_index())),
 ];
 
-/// Generates the history of a seed. A fifth of the seeds concentrate on schema changes, and another fifth on resends.
+/// Generates the history of a seed. A fifth of the seeds concentrate on schema changes, and another
+/// fifth on resends.
 pub fn history(seed: u64) -> History {
     let mut rng = SmallRng::seed_from_u64(seed);
-    // These are values of the routes' policy `refused`, which decides what happens to a rejected event.
+    // These are values of the routes' policy `refused`, which decides what happens to a rejected
+    // event.
     let [halt, drop, dead] = ["halt", "drop", "dead_letter"].map(Setting::Refused);
     // Each setting and each kind of event comes with the probability that a history has it.
     let settings = [
@@ -104,8 +115,9 @@ pub fn history(seed: u64) -> History {
         (0.5, Setting::Receipts),
         (0.5, Setting::Webhook),
     ];
-    // A `Poison` event is rejected by the broker, an `Unsendable` one by the sink's client, and an `Oversized` one by the router.
-    // An `Unmatched` event has no route, and a `Filtered` one is dropped by its route.
+    // A `Poison` event is rejected by the broker, an `Unsendable` one by the sink's client, and an
+    // `Oversized` one by the router. An `Unmatched` event has no route, and a `Filtered` one is
+    // dropped by its route.
     let kinds = [
         (0.6, Kind::Poison),
         (0.3, Kind::Unsendable),
@@ -154,15 +166,16 @@ pub fn history(seed: u64) -> History {
     };
     let mut actions = Vec::new();
     if let Some(outage) = outage {
-        // The outage action does nothing unless the relay is idle. A new session becomes idle only once it has confirmed its first
-        // position, so `Run` comes first.
+        // The outage action does nothing unless the relay is idle. A new session becomes idle only
+        // once it has confirmed its first position, so `Run` comes first.
         actions.extend([Action::Run, outage]);
     }
     actions.extend((0..length).map(|_| generator.random_action(&weights)));
     History { settings, actions }
 }
 
-/// Gives some rows of the seed's ordinary [`history`] a column hold, and adds the changes of configuration that release them.
+/// Gives some rows of the seed's ordinary [`history`] a column hold, and adds the changes of
+/// configuration that release them.
 pub fn column_hold_history(seed: u64) -> History {
     let History { settings, mut actions } = history(seed);
     // These actions need an idle relay, which a hold prevents.
@@ -181,7 +194,8 @@ pub fn column_hold_history(seed: u64) -> History {
             *action = Action::Insert(key, topic, Kind::Migrated);
         }
     }
-    // The second of three changes restores the hold, also for rows that are parked under their own keys by then.
+    // The second of three changes restores the hold, also for rows that are parked under their own
+    // keys by then.
     let change_count = pick(&mut rng, &[1, 3]);
     for _ in 0..change_count {
         let index = rng.random_range(actions.len() / 3..=actions.len());
@@ -218,7 +232,8 @@ pub fn request_batch_history(seed: u64) -> History {
     History { settings, actions }
 }
 
-/// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary [`history`].
+/// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary
+/// [`history`].
 pub fn kafka_history(seed: u64) -> History {
     let History { mut settings, actions: mut background } = history(seed);
     settings.push(Setting::KafkaBatches);
@@ -230,7 +245,8 @@ pub fn kafka_history(seed: u64) -> History {
     // The inverted seed makes these choices independent of the ordinary history's.
     let mut rng = SmallRng::seed_from_u64(!seed);
     let mut actions = vec![Action::Run];
-    // Eight rounds of Kafka traffic alternate with three ordinary actions each. The remaining ordinary actions are not used.
+    // Eight rounds of Kafka traffic alternate with three ordinary actions each. The remaining
+    // ordinary actions are not used.
     for other_actions in background.chunks(3).take(8) {
         actions.extend(kafka_round(&mut rng));
         actions.extend_from_slice(other_actions);
@@ -240,15 +256,17 @@ pub fn kafka_history(seed: u64) -> History {
 
 /// Sends a few events to one topic, and lets some of their batches fail.
 fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
-    // `Backdate` sets the age of the following records in minutes. The ages lie on both sides of two limits. After 30 minutes, the
-    // sink considers a record too old to have several batches in flight. After 120, the broker forgets the record's producer.
+    // `Backdate` sets the age of the following records in minutes. The ages lie on both sides of
+    // two limits. After 30 minutes, the sink considers a record too old to have several batches
+    // in flight. After 120, the broker forgets the record's producer.
     let mut actions = vec![Action::Backdate(pick(rng, &[0, 0, 0, 29, 31, 180, 180]))];
     for _ in 0..rng.random_range(1..=3) {
         let key = rng.random_range(0..2);
         let kafka_topic = 0;
         actions.push(Action::Insert(key, kafka_topic, Kind::Valid));
     }
-    // The core may hold events back briefly to batch them. After 100 ms, it has passed them to the sink.
+    // The core may hold events back briefly to batch them. After 100 ms, it has passed them to the
+    // sink.
     actions.extend([Action::RunSource, Action::Wait(100)]);
     if rng.random_bool(0.1) {
         let minutes: u64 = pick(rng, &[40, 180]);
@@ -271,12 +289,14 @@ impl Generator {
         construct(self)
     }
 
-    /// Delivers some events, and resends them among other actions. Inserts stop in the first half of the history. A later insert would
-    /// become its key's last record, and so hide a faulty resend that has left an old event as the last record.
+    /// Delivers some events, and resends them among other actions. Inserts stop in the first half
+    /// of the history. A later insert would become its key's last record, and so hide a faulty
+    /// resend that has left an old event as the last record.
     fn resends(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         let events = self.rng.random_range(3..16);
         let inserts_end_at = self.rng.random_range(0..length / 2);
-        // The brokers accept even poison events at first, so that those are delivered once and then rejected during the resend.
+        // The brokers accept even poison events at first, so that those are delivered once and then
+        // rejected during the resend.
         let mut actions = vec![Action::AcceptPoison(true)];
         actions.extend((0..events).flat_map(|_| [self.insert(), Action::Run]));
         actions.extend([Action::Run, Action::SavePosition, Action::AcceptPoison(false)]);
@@ -301,7 +321,8 @@ impl Generator {
         actions
     }
 
-    /// Adds an outage of the synchronous standby. It begins in the first half of the history, where events are still written.
+    /// Adds an outage of the synchronous standby. It begins in the first half of the history, where
+    /// events are still written.
     fn insert_standby_outage(&mut self, actions: &mut Vec<Action>) {
         let start = self.rng.random_range(0..actions.len() / 2);
         let end = self.rng.random_range(start..actions.len());
@@ -319,7 +340,8 @@ impl Generator {
         actions.insert(start, Action::SetEncryptionRule(true));
     }
 
-    /// Mixes random actions with schema refreshes, and with `Evolved` events, which only the schema's second version accepts.
+    /// Mixes random actions with schema refreshes, and with `Evolved` events, which only the
+    /// schema's second version accepts.
     fn schema_changes(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         self.kinds.extend([Kind::Evolved, pick(&mut self.rng, &[Kind::Evolved, Kind::Oversized])]);
         let refresh_probability = pick(&mut self.rng, &[0.02, 0.1, 0.3]);
@@ -328,7 +350,8 @@ impl Generator {
                 return Action::RefreshSchema;
             }
             match self.random_action(weights) {
-                // The checks in these actions assume that no event has to wait for a schema refresh, so the actions are replaced.
+                // The checks in these actions assume that no event has to wait for a schema
+                // refresh, so the actions are replaced.
                 Action::Outage(..) | Action::LongOutage(..) => Action::Run,
                 other => other,
             }
@@ -344,8 +367,8 @@ impl Generator {
         )
     }
 
-    /// Returns an outage of all destinations, during which some events are committed. All topics of the chosen broker become unavailable,
-    /// and the other broker goes down.
+    /// Returns an outage of all destinations, during which some events are committed. All topics of
+    /// the chosen broker become unavailable, and the other broker goes down.
     fn outage(&mut self) -> Action {
         let broker = self.broker();
         let events = self.rng.random_range(1..12);
@@ -381,13 +404,15 @@ impl Generator {
         Broker::of_topic(self.topic())
     }
 
-    /// Returns a small index, with which an action selects among its candidates, such as the messages in flight.
+    /// Returns a small index, with which an action selects among its candidates, such as the
+    /// messages in flight.
     fn candidate_index(&mut self) -> usize {
         self.rng.random_range(0..6)
     }
 }
 
-/// Returns an action's weight in one history: a random multiple of `weight` with the given probability, and otherwise 0.
+/// Returns an action's weight in one history: a random multiple of `weight` with the given
+/// probability, and otherwise 0.
 pub fn random_weight(rng: &mut SmallRng, weight: u32, probability: f64) -> u32 {
     let factor: u32 = pick(rng, &[1, 2, 4]);
     if rng.random_bool(probability) { weight * factor } else { 0 }

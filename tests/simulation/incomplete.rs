@@ -1,15 +1,18 @@
 //! Checks the list of incomplete keys that a resend stores during the core's simulation.
 //!
-//! An *entry* of that list names one key, or a whole table. A key normally has to *end on* its newest event, which
-//! means that this event is its last record at the destination. A listed key need not, so a relay could hide bugs by listing too much.
-//! This module therefore requires a real cause for every entry, and decides which
-//! messages an entry excuses. Events are identified by their index in commit order.
+//! An *entry* of that list names one key, or a whole table. A key normally has to *end on* its
+//! newest event, which means that this event is its last record at the destination. A listed key
+//! need not, so a relay could hide bugs by listing too much. This module therefore requires a real
+//! cause for every entry, and decides which messages an entry excuses. Events are identified by
+//! their index in commit order.
 //!
-//! The `World` is the simulation's whole state. A resend's *cursor* is the key that it has reached, and the *place* (position)
-//! among that key's rows. A message has no `topic` if it went to the dead-letter topic.
+//! The `World` is the simulation's whole state. A resend's *cursor* is the key that it has reached,
+//! and the *place* (position) among that key's rows. A message has no `topic` if it went to the
+//! dead-letter topic.
 //!
-//! In the world, `resend` is the stored resend with its list, and is *open* until it ends. `messages` is what the brokers have stored,
-//! `conditions` has their current faults, and `facts` has what is known about each event. A *degraded* topic misbehaves while its broker
+//! In the world, `resend` is the stored resend with its list, and is *open* until it ends.
+//! `messages` is what the brokers have stored, `conditions` has their current faults, and `facts`
+//! has what is known about each event. A *degraded* topic misbehaves while its broker
 //! is up. An entry's `missing` says which destination lacks the key's events, and why.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +39,9 @@ pub struct ResendFacts {
     pub was_reconfigured: bool,
     /// The events whose rows the resend has read.
     read_events: BTreeSet<usize>,
-    /// The *open* keys: the resend has read some of their rows, but its stored cursor has not passed them. A resend gives each key
-    /// a number, which determines the order of the keys and identifies them in the cursor. That number is the value here.
+    /// The *open* keys: the resend has read some of their rows, but its stored cursor has not
+    /// passed them. A resend gives each key a number, which determines the order of the keys
+    /// and identifies them in the cursor. That number is the value here.
     open_keys: BTreeMap<Key, i64>,
     /// How many events were visible to queries when the resend was requested.
     earlier_events: usize,
@@ -59,18 +63,21 @@ impl ResendFacts {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct AbandonedKey {
     key: Key,
-    /// The time at which the resend was requested. It identifies the resend, whose messages have it as their `resend_header`.
+    /// The time at which the resend was requested. It identifies the resend, whose messages have
+    /// it as their `resend_header`.
     asked_at: Option<Bytes>,
 }
 
 impl World<'_> {
-    /// Records that the resend has read `row`. Its key becomes open, and counts as rejected if the router may reject the row.
+    /// Records that the resend has read `row`. Its key becomes open, and counts as rejected if the
+    /// router may reject the row.
     pub fn observe_resend_read(&mut self, row: &ResendRow) {
         let id: usize = row.id.parse().unwrap();
         self.resend_facts.read_events.insert(id);
         let event = &self.wal.events[id];
         self.resend_facts.open_keys.insert(event.key, row.key);
-        // The router can reject an event that is too large, needs a newer schema version (`Evolved`), or has no route.
+        // The router can reject an event that is too large, needs a newer schema version
+        // (`Evolved`), or has no route.
         if matches!(event.kind, Kind::Oversized | Kind::Evolved) || self.routing.is_unmatched(event)
         {
             self.resend_facts.rejected_keys.insert(event.key);
@@ -87,7 +94,8 @@ impl World<'_> {
                 self.resend_facts.waiting_events.insert(message.event);
             }
             Observation::Reached(Reached::Nack) => {
-                // The observation does not name the topic of the nack, so all of RabbitMQ's topics count as failing.
+                // The observation does not name the topic of the nack, so all of RabbitMQ's topics
+                // count as failing.
                 let topics = (0..TOPIC_COUNT)
                     .filter(|topic| self.routing.broker(*topic) == Some(Broker::RabbitMq));
                 self.resend_facts.failing_topics.extend(topics);
@@ -96,8 +104,9 @@ impl World<'_> {
         }
     }
 
-    /// Records the lasting conditions that can stop a key of the open resend. Called after each action, with the events
-    /// that the current session has read from its source, and the position that it has confirmed.
+    /// Records the lasting conditions that can stop a key of the open resend. Called after each
+    /// action, with the events that the current session has read from its source, and the
+    /// position that it has confirmed.
     pub fn observe_resend_obstacles(&mut self, read_events: &Range<usize>, confirmed: Position) {
         if !self.resend.is_open() {
             return;
@@ -113,7 +122,8 @@ impl World<'_> {
         }
         for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
             let is_parked = self.store.rows.get(&event.place).is_some_and(store::is_waiting);
-            // An event that an earlier session delivered waits too, if it is read again after its route was removed.
+            // An event that an earlier session delivered waits too, if it is read again after its
+            // route was removed.
             let waits_for_route = self.routing.is_unmatched(event)
                 && read_events.contains(&id)
                 && event.transaction.commit_lsn >= confirmed.lsn();
@@ -123,7 +133,8 @@ impl World<'_> {
         }
     }
 
-    /// Whether this message belongs to the latest resend, and queries could already see its row when the resend was requested.
+    /// Whether this message belongs to the latest resend, and queries could already see its row
+    /// when the resend was requested.
     pub fn precedes_its_resend(&self, message: &Message) -> bool {
         let asked_at = self.resend.job.as_ref().map(|job| Bytes::from(job.asked_at.to_string()));
         message.resend_header == asked_at && message.event < self.resend_facts.earlier_events
@@ -146,7 +157,8 @@ impl World<'_> {
         }
         if let Some(cursor) = job.and_then(|job| job.progress.cursor.as_ref()) {
             let open_keys = &mut self.resend_facts.open_keys;
-            // The cursor has passed a key once it is at that key's highest possible place, or at a later key.
+            // The cursor has passed a key once it is at that key's highest possible place, or at a
+            // later key.
             open_keys.retain(|_, number| (*number, i64::MAX) > (cursor.key, cursor.place));
         }
         Ok(())
@@ -155,7 +167,8 @@ impl World<'_> {
     fn check_new_entry(&self, entry: &IncompleteEntry) -> Checked {
         let is_justified = match listed_key(entry) {
             Some(key) => self.has_occurred(entry.missing.cause, key),
-            // Only a cancellation or a configuration change can make a resend abandon a whole table.
+            // Only a cancellation or a configuration change can make a resend abandon a whole
+            // table.
             None => self.is_resend_canceled() || self.resend_facts.was_reconfigured,
         };
         // Unless the entry is justified, this returns a violation of the check `Incomplete`.
@@ -195,8 +208,9 @@ impl World<'_> {
         self.resend.job.as_ref().is_some_and(|job| job.is_canceled)
     }
 
-    /// Records which keys an entry for the whole table covers: the open keys, and those with a row that was read but has not reached
-    /// its destination. If the resend goes over the table again, it could send such a row without the later rows of its key.
+    /// Records which keys an entry for the whole table covers: the open keys, and those with a row
+    /// that was read but has not reached its destination. If the resend goes over the table
+    /// again, it could send such a row without the later rows of its key.
     fn abandon_unfinished_keys(&mut self, entry: &IncompleteEntry) {
         let asked_at = Some(Bytes::from(entry.asked_at.to_string()));
         let mut keys: Vec<Key> =
@@ -221,7 +235,8 @@ impl World<'_> {
             && self.resend.incomplete.iter().any(|it| it.key.is_none())
     }
 
-    /// Returns why a key may end on this message although it has a newer event, or `None` if it may not.
+    /// Returns why a key may end on this message although it has a newer event, or `None` if it may
+    /// not.
     pub fn excuse_for_last_record(&self, message: &Message) -> Option<Exemption> {
         if !message.is_resent {
             None
@@ -235,7 +250,8 @@ impl World<'_> {
     }
 }
 
-/// Returns whether the entry lists the message's key and destination. An entry without a destination covers all of them.
+/// Returns whether the entry lists the message's key and destination. An entry without a
+/// destination covers all of them.
 fn names_key_of(entry: &IncompleteEntry, message: &Message) -> bool {
     let topic = message.topic.map(|topic| TOPIC_NAMES[topic]);
     let destination = entry.missing.destination.as_deref();

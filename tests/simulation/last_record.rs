@@ -1,12 +1,15 @@
-//! Checks in the core's simulation that resent events arrive in order, and that each key ends on its newest event unless
-//! a resend has listed it as incomplete. A key *ends on* the event that is its last record in a topic.
+//! Checks in the core's simulation that resent events arrive in order, and that each key ends on
+//! its newest event unless a resend has listed it as incomplete. A key *ends on* the event that is
+//! its last record in a topic.
 //!
-//! Event IDs ascend in commit order. An event is *abandoned* if its key may continue without it, as after a skip.
-//! It *may be late* if a relay had it in flight when another took over. A message without a topic is a dead letter.
+//! Event IDs ascend in commit order. An event is *abandoned* if its key may continue without it, as
+//! after a skip. It *may be late* if a relay had it in flight when another took over. A message
+//! without a topic is a dead letter.
 //!
-//! `facts` has what the checks know about each event, by ID. `coverage` counts the situations that were reached, and
-//! `coverage.exempt(reason, n)` counts `n` events that a check has excused.
-//! `ensure!(Resend, condition, …)` returns a violation of the check `Resend` unless the condition holds.
+//! `facts` has what the checks know about each event, by ID. `coverage` counts the situations that
+//! were reached, and `coverage.exempt(reason, n)` counts `n` events that a check has excused.
+//! `ensure!(Resend, condition, …)` returns a violation of the check `Resend` unless the condition
+//! holds.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +20,9 @@ use crate::sinks::Message;
 use crate::world::World;
 
 impl World<'_> {
-    /// Checks the order of a resent message, and returns whether its receiver keeps it. Brokers keep every message, but the
-    /// webhook discards an event that the same resend has already delivered.
+    /// Checks the order of a resent message, and returns whether its receiver keeps it. Brokers
+    /// keep every message, but the webhook discards an event that the same resend has already
+    /// delivered.
     pub fn check_and_deduplicate(&mut self, message: &Message) -> Checked<bool> {
         let id = message.event;
         let key = self.wal.events[message.event].key;
@@ -26,7 +30,8 @@ impl World<'_> {
             return Ok(true);
         }
 
-        // These are the earlier messages of the same resend, destination and key. `resend_header` identifies the resend.
+        // These are the earlier messages of the same resend, destination and key. `resend_header`
+        // identifies the resend.
         let earlier = || {
             self.messages.iter().filter(|other| {
                 other.resend_header == message.resend_header
@@ -41,28 +46,33 @@ impl World<'_> {
             return Ok(!deduplicates);
         }
 
-        // An event that was rejected at first may arrive after later ones: when a resend resumes, it tries that event again, and then
-        // repeats the rest of its key. That is not allowed for a webhook, which would discard the repeated events.
-        // Any kind of event other than `Valid` may have been rejected.
+        // An event that was rejected at first may arrive after later ones: when a resend resumes,
+        // it tries that event again, and then repeats the rest of its key. That is not
+        // allowed for a webhook, which would discard the repeated events. Any kind of event
+        // other than `Valid` may have been rejected.
         let is_retry = !deduplicates
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
         if is_retry || self.facts[id].may_be_late || earlier().all(|it| it.event < id) {
             return Ok(true);
         }
-        // Disorder is excused only if the list of incomplete keys has an entry for the whole table that covers this key.
+        // Disorder is excused only if the list of incomplete keys has an entry for the whole table
+        // that covers this key.
         ensure!(Resend, self.is_listed_as_table(message), "resent event {id} was overtaken");
         self.coverage.exempt(Exemption::TableListedAsIncomplete, 1);
         Ok(true)
     }
 
-    /// Checks each key's last record in each topic, once all faults have ended and the relay is idle.
+    /// Checks each key's last record in each topic, once all faults have ended and the relay is
+    /// idle.
     pub fn check_last_records(&mut self) -> Checked {
-        // A key need not end on an event that was abandoned, or that its route discarded after a rejection. Nor need it end on an
-        // event whose row the application deleted unnoticed by the resend. That happens in two cases:
+        // A key need not end on an event that was abandoned, or that its route discarded after a
+        // rejection. Nor need it end on an event whose row the application deleted
+        // unnoticed by the resend. That happens in two cases:
         //
         // - The row was already gone when the resend queried the rows of its key.
-        // - The key's rows span several of the resend's batches, and the row is in the middle of a later batch. That batch does not
-        //   know which destinations got the key's older events, so it cannot tell that one of them needed the deleted row.
+        // - The key's rows span several of the resend's batches, and the row is in the middle of a
+        //   later batch. That batch does not know which destinations got the key's older events, so
+        //   it cannot tell that one of them needed the deleted row.
         let is_required = |id: usize| {
             let is_deleted_in_later_batch = self.resend.deleted.contains(&id)
                 && self.resend.rows_of_continued_keys.contains(&id);
@@ -83,7 +93,8 @@ impl World<'_> {
         for ((key, _), messages) in by_key_and_topic {
             let ids = Vec::from_iter(messages.iter().map(|it| it.event));
             let newest = ids.iter().copied().filter(|id| is_required(*id)).max();
-            // An operator can retry an old, abandoned event alone, so such a message does not count as the last record.
+            // An operator can retry an old, abandoned event alone, so such a message does not count
+            // as the last record.
             let can_be_last = |message: &&Message| {
                 is_required(message.event)
                     || message.is_resent
@@ -99,7 +110,8 @@ impl World<'_> {
                 self.coverage.exempt(Exemption::LastRecordOfSupersededRelay, 1);
                 continue;
             }
-            // The only remaining excuse is that a resend has listed the key or its table as incomplete.
+            // The only remaining excuse is that a resend has listed the key or its table as
+            // incomplete.
             let Some(excuse) = self.excuse_for_last_record(last) else {
                 let detail = format!("key {key} ends on an old event: {ids:?}");
                 return Err(Violation { check: Check::LastRecord, detail });

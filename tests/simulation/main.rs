@@ -1,10 +1,13 @@
-//! Runs the relay's production core against a simulated source, store and sinks. See `docs/internals/fault-testing.md`.
+//! Runs the relay's production core against a simulated source, store and sinks. See
+//! `docs/internals/fault-testing.md`.
 //!
-//! A seed determines a *history*: a configuration and a list of actions, such as inserts and faults. A history that
-//! violates a guarantee is shrunk, and printed as a regression test. `SIMULATION_SEED` sets the first seed, and
-//! `SIMULATION_HISTORIES` the number of seeds. If only the seed is set, just that one runs, and a failure prints a trace.
+//! A seed determines a *history*: a configuration and a list of actions, such as inserts and
+//! faults. A history that violates a guarantee is shrunk, and printed as a regression test.
+//! `SIMULATION_SEED` sets the first seed, and `SIMULATION_HISTORIES` the number of seeds. If only
+//! the seed is set, just that one runs, and a failure prints a trace.
 //!
-//! A *situation* is a case that the histories are meant to exercise, and `Coverage` counts how often each was reached.
+//! A *situation* is a case that the histories are meant to exercise, and `Coverage` counts how
+//! often each was reached.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -63,7 +66,8 @@ use self::actions::{Action, History};
 use self::coverage::{Coverage, Situation};
 
 const DEFAULT_HISTORIES: u64 = 1000;
-/// One in this many seeds also runs a history that models the Kafka producer's batches and sequence numbers.
+/// One in this many seeds also runs a history that models the Kafka producer's batches and sequence
+/// numbers.
 const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 /// One in this many seeds also runs a history in which some rows have a column hold.
 const SEEDS_PER_COLUMN_HOLD_HISTORY: u64 = 4;
@@ -98,7 +102,8 @@ fn generated_histories_keep_the_guarantees() {
     });
 }
 
-/// Runs a history, and returns the situations that it reached. An error describes the violation and the shrunk history.
+/// Runs a history, and returns the situations that it reached. An error describes the violation and
+/// the shrunk history.
 fn run_and_shrink(history: History, is_verbose: bool) -> Result<Coverage, String> {
     world::run(&history).map(|summary| summary.coverage).map_err(|violation| {
         let (history, violation) = shrink::shrink(history, violation);
@@ -110,8 +115,9 @@ fn run_and_shrink(history: History, is_verbose: bool) -> Result<Coverage, String
     })
 }
 
-/// This test removes the faults from random histories, which otherwise rarely finish a resend before their first fault.
-/// `world::run` fails if a resend records a key as incomplete without a fault that explains it.
+/// This test removes the faults from random histories, which otherwise rarely finish a resend
+/// before their first fault. `world::run` fails if a resend records a key as incomplete without a
+/// fault that explains it.
 #[test]
 fn a_resend_without_faults_leaves_nothing_incomplete() {
     let mut resends = 0;
@@ -129,8 +135,9 @@ fn a_resend_without_faults_leaves_nothing_incomplete() {
     assert!(resends >= 50, "only {resends} histories had a resend");
 }
 
-/// Runs the configured seeds on all CPU cores, and asserts that none fails and that they reach every situation.
-/// `run` takes a seed and whether to print a trace. Its error describes the failure.
+/// Runs the configured seeds on all CPU cores, and asserts that none fails and that they reach
+/// every situation. `run` takes a seed and whether to print a trace. Its error describes the
+/// failure.
 fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> + Sync) {
     let first_seed = number_from_env("SIMULATION_SEED");
     let default_count = if first_seed.is_some() { 1 } else { DEFAULT_HISTORIES };
@@ -172,12 +179,13 @@ fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String
     assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
 
     println!("{count} histories");
-    // This prints how many events a check has excused for each reason, such as having been in flight at a takeover.
+    // This prints how many events a check has excused for each reason, such as having been in
+    // flight at a takeover.
     coverage.print_exemptions();
     if count >= DEFAULT_HISTORIES {
         println!("{coverage}");
-        // Each situation must occur in one of 2,000 histories, and at least twice. The rarest occurs
-        // in about one of 600.
+        // Each situation must occur in one of 2,000 histories, and at least twice. The rarest
+        // occurs in about one of 600.
         coverage.assert_each_at_least((count / 2000).max(2));
     }
 }
@@ -186,7 +194,8 @@ fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String
 fn a_seed_determines_the_trace() {
     let trace = |seed| world::run(&generate::history(seed)).unwrap().trace;
     let traces = move || (0..200).map(trace).collect::<Vec<_>>();
-    // Another thread seeds its hash maps differently, which exposes any dependence on their iteration order.
+    // Another thread seeds its hash maps differently, which exposes any dependence on their
+    // iteration order.
     let other_thread = thread::spawn(traces);
     let own_traces = traces();
     assert_eq!(own_traces, other_thread.join().unwrap());

@@ -1,8 +1,9 @@
 //! Tests what becomes of the events of a paused sink.
 //!
-//! `replay` simulates a list of actions, resumes the sinks, ends all faults, and panics if a guarantee is violated or a paused sink
-//! gets an event. `Insert` takes a key, a topic and the kind of event. Topic 0 belongs to Kafka, and topic 2 to RabbitMQ. `Run` lets
-//! the source, the sinks and the store work once, and `Wait(250)` is one tick of the core's timer.
+//! `replay` simulates a list of actions, resumes the sinks, ends all faults, and panics if a
+//! guarantee is violated or a paused sink gets an event. `Insert` takes a key, a topic and the kind
+//! of event. Topic 0 belongs to Kafka, and topic 2 to RabbitMQ. `Run` lets the source, the sinks
+//! and the store work once, and `Wait(250)` is one tick of the core's timer.
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 

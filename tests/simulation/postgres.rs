@@ -1,7 +1,8 @@
-//! Runs the production tracker and core against a model of PostgreSQL. See `docs/internals/fault-testing.md`.
+//! Runs the production tracker and core against a model of PostgreSQL. See
+//! `docs/internals/fault-testing.md`.
 //!
-//! A seed determines a *history*: a list of actions, such as inserts, DDL and failovers. A history that violates a
-//! guarantee is shrunk, and printed as a regression test.
+//! A seed determines a *history*: a list of actions, such as inserts, DDL and failovers. A history
+//! that violates a guarantee is shrunk, and printed as a regression test.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -41,7 +42,8 @@ const VERBOSE: bool = true;
 
 #[test]
 fn generated_histories_record_only_settled_rows_as_processed() {
-    // `run_seeds` calls the closure for many seeds. It fails if any call does, or if the runs together miss an interesting case.
+    // `run_seeds` calls the closure for many seeds. It fails if any call does, or if the runs
+    // together miss an interesting case.
     crate::run_seeds(|seed, is_verbose| {
         let history = generate::history(seed);
         // A successful run returns its coverage, which says which of those cases it has exercised.
@@ -61,7 +63,8 @@ fn generated_histories_record_only_settled_rows_as_processed() {
 fn a_seed_determines_the_trace() {
     let trace = |seed| world::run(&generate::history(seed), QUIET).unwrap().trace;
     let traces = move || (0..50).map(trace).collect::<Vec<_>>();
-    // Another thread seeds its hash maps differently, which exposes any dependence on their iteration order.
+    // Another thread seeds its hash maps differently, which exposes any dependence on their
+    // iteration order.
     let other_thread = thread::spawn(traces);
     let own_traces = traces();
     assert_eq!(own_traces, other_thread.join().unwrap());
@@ -69,7 +72,8 @@ fn a_seed_determines_the_trace() {
     assert!(HashSet::<u64>::from_iter(own_traces).len() > 45);
 }
 
-/// Removes actions from a failing history for as long as the same check fails. Returns the remaining actions and their violation.
+/// Removes actions from a failing history for as long as the same check fails. Returns the
+/// remaining actions and their violation.
 fn shrink(history: Vec<Action>, violation: Violation) -> (Vec<Action>, Violation) {
     shrink_list(history, violation, |actions| world::run(actions, QUIET).err())
 }

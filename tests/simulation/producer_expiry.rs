@@ -1,14 +1,16 @@
-//! Simulates a Kafka broker that forgets an idempotent producer, and then fails the first of a partition's two batches.
+//! Simulates a Kafka broker that forgets an idempotent producer, and then fails the first of a
+//! partition's two batches.
 //!
-//! Without the producer's sequence numbers, the broker would accept the second batch first. The simulated broker forgets
-//! a producer whose last record is two hours old, or at any time through `EvictProducer`.
+//! Without the producer's sequence numbers, the broker would accept the second batch first. The
+//! simulated broker forgets a producer whose last record is two hours old, or at any time through
+//! `EvictProducer`.
 //!
-//! `replay` takes settings and actions, and checks every guarantee. `Insert` takes a key, a topic and a kind, `Backdate`
-//! the age of new records in minutes, and `Wait` milliseconds. `RunSource` lets the core read, `RunSink` lets the broker
-//! answer, and `Run` does both.
+//! `replay` takes settings and actions, and checks every guarantee. `Insert` takes a key, a topic
+//! and a kind, `Backdate` the age of new records in minutes, and `Wait` milliseconds. `RunSource`
+//! lets the core read, `RunSink` lets the broker answer, and `Run` does both.
 //!
-//! The setting `KafkaBatches` enables this model of the broker. `FailBatch` takes the index of a batch and its error.
-//! `ExpectInFlight` asserts how many unacknowledged events the sink has.
+//! The setting `KafkaBatches` enables this model of the broker. `FailBatch` takes the index of a
+//! batch and its error. `ExpectInFlight` asserts how many unacknowledged events the sink has.
 
 use crate::actions::Action::{
     self, Backdate, EvictProducer, ExpectInFlight, FailBatch, Insert, Run, RunSink, RunSource, Wait,
@@ -52,7 +54,8 @@ fn an_evicted_producer_loses_no_event() {
 
 #[test]
 fn records_keep_their_order_with_a_short_expiry() {
-    // Records of 25 minutes would be harmless with the default expiry of two hours, but are older than both of these expiry times.
+    // Records of 25 minutes would be harmless with the default expiry of two hours, but are older
+    // than both of these expiry times.
     for minutes in [1, 20] {
         let settings = [KafkaBatches, ProducerExpiryMinutes(minutes)];
         let old_records: &[&[Action]] = &[&[Backdate(25)], TWO_IN_FLIGHT, FIRST_FAILS];
@@ -63,8 +66,8 @@ fn records_keep_their_order_with_a_short_expiry() {
     }
 }
 
-/// The sink cannot foresee the first eviction, so the simulation excuses a reordering after it. From then on, the sink must no longer
-/// rely on the broker to keep several batches in order.
+/// The sink cannot foresee the first eviction, so the simulation excuses a reordering after it.
+/// From then on, the sink must no longer rely on the broker to keep several batches in order.
 #[test]
 fn a_second_eviction_reorders_nothing() {
     let actions = [EVICTION.concat(), vec![Run, Run, Run], EVICTION.concat()];

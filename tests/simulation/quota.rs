@@ -1,6 +1,8 @@
-//! Measures, in simulated time, how fast the core delivers a backlog through a sink that sends batches, as to an SQS FIFO queue.
+//! Measures, in simulated time, how fast the core delivers a backlog through a sink that sends
+//! batches, as to an SQS FIFO queue.
 //!
-//! The histories of the other tests have five keys and a tiny window, so these tests drive the core directly, with the default limits.
+//! The histories of the other tests have five keys and a tiny window, so these tests drive the core
+//! directly, with the default limits.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -55,7 +57,8 @@ fn without_a_quota_the_core_keeps_up_with_a_plain_client() {
     assert!((plain_rate * 8 / 10..=plain_rate).contains(&rate), "{rate} of {plain_rate} events/s");
 }
 
-/// Delivers a backlog, and returns its rate. Panics if an event is parked, lost, repeated or out of order.
+/// Delivers a backlog, and returns its rate. Panics if an event is parked, lost, repeated or out of
+/// order.
 fn events_per_second(event_count: usize, quota: Option<Quota>) -> usize {
     let mut now = Now { instant: Instant::now(), wall: Timestamp::from_micros(0) };
     let saved_calls = quota.map_or(0, |quota| quota.max_saved_calls);
@@ -101,7 +104,8 @@ fn events_per_second(event_count: usize, quota: Option<Quota>) -> usize {
 }
 
 fn pipeline_to(queue: &Arc<Mutex<Queue>>, now: Instant) -> Pipeline {
-    // The sink can be configured as Kafka, because the core learns its behavior from the simulated client.
+    // The sink can be configured as Kafka, because the core learns its behavior from the simulated
+    // client.
     let text = "source: {postgres: {url: unused, slot: simulation}}
 sinks: {kafka: {kafka: {brokers: 'unused:1'}}}
 routes: [{sink: kafka, topic: jobs}]";

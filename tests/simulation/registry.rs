@@ -1,10 +1,11 @@
-//! Simulates a schema registry with two versions of a JSON Schema. A relay process starts with the first, which accepts
-//! only strings. A refresh loads the second, which also accepts numbers.
+//! Simulates a schema registry with two versions of a JSON Schema. A relay process starts with the
+//! first, which accepts only strings. A refresh loads the second, which also accepts numbers.
 //!
-//! A *refresh* is the relay's request to the registry for new versions. `Subjects` is the production cache of the loaded versions. Here
-//! it has a single registry subject, named `payload`.
+//! A *refresh* is the relay's request to the registry for new versions. `Subjects` is the
+//! production cache of the loaded versions. Here it has a single registry subject, named `payload`.
 //!
-//! A third version has an encryption rule. Simulated records carry no schema ID, so each refresh checks which version an event would get.
+//! A third version has an encryption rule. Simulated records carry no schema ID, so each refresh
+//! checks which version an event would get.
 
 use std::sync::Arc;
 
@@ -100,7 +101,8 @@ impl LoadedSchema {
             });
             assert_ne!(selected.ok(), Some(ENCRYPTED_ID), "an event got the encrypted version");
         } else if subject.refresh_rank_if_due(self.loaded_at, now).is_some() {
-            // `Some` means that a refresh is due. The rank in it is a priority among several subjects, and there is only one here.
+            // `Some` means that a refresh is due. The rank in it is a priority among several
+            // subjects, and there is only one here.
             subject.begin_refresh(now);
             self.refreshing_since = Some(now);
         }

@@ -1,7 +1,9 @@
-//! Replays minimized *histories* (settings and actions) that once violated a guarantee in the core's simulation.
+//! Replays minimized *histories* (settings and actions) that once violated a guarantee in the
+//! core's simulation.
 //!
-//! Most are pasted as the simulation printed them, so their exact order and numbers only reproduce the original timing.
-//! They need no assertions, because [`replay`] checks every guarantee. The actions read as follows:
+//! Most are pasted as the simulation printed them, so their exact order and numbers only reproduce
+//! the original timing. They need no assertions, because [`replay`] checks every guarantee. The
+//! actions read as follows:
 //!
 //! | Action | Meaning |
 //! |---|---|
@@ -32,14 +34,17 @@
 //! | `Reconfigure(edit)` | Restarts with a changed configuration. Repeating an edit undoes it |
 //! | `Takeover` | The relay freezes and is *superseded* by another. It resumes when that one exits |
 //!
-//! A *queue* is the held and parked events of one key, and a *load* reads parked events back from the store. The setting
-//! `Refused` is the policy for rejected events. With `halt`, they stay in memory, and the store has only a *copy* for operators.
-//! `OnUnmatched` is the policy for events without a route. A *row* is an event's row in the store.
+//! A *queue* is the held and parked events of one key, and a *load* reads parked events back from
+//! the store. The setting `Refused` is the policy for rejected events. With `halt`, they stay in
+//! memory, and the store has only a *copy* for operators. `OnUnmatched` is the policy for events
+//! without a route. A *row* is an event's row in the store.
 //!
-//! `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit` allows 2 attempts. `Webhook` puts a webhook in
-//! RabbitMQ's place, `Registry` adds a schema registry, and `ResendDuringBacklog` lets a resend start before the relay catches up.
-//! `HaltingRoute(topic)` gives one route the policy `halt`. The reply to a skip must *warn* the operator if a broker may have the event.
-//! A key *ends on* the event that reaches its destination last, and a *live* event is one that does not come from a resend.
+//! `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit` allows 2 attempts.
+//! `Webhook` puts a webhook in RabbitMQ's place, `Registry` adds a schema registry, and
+//! `ResendDuringBacklog` lets a resend start before the relay catches up. `HaltingRoute(topic)`
+//! gives one route the policy `halt`. The reply to a skip must *warn* the operator if a broker may
+//! have the event. A key *ends on* the event that reaches its destination last, and a *live* event
+//! is one that does not come from a resend.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 
@@ -54,7 +59,8 @@ use crate::actions::{
 };
 use crate::world;
 
-/// Runs a history, ends all faults, and lets the relay finish its work. Panics if any guarantee is violated.
+/// Runs a history, ends all faults, and lets the relay finish its work. Panics if any guarantee is
+/// violated.
 #[track_caller]
 pub fn replay(settings: &[Setting], actions: &[Action]) {
     world::run_verbose(&History { settings: settings.to_vec(), actions: actions.to_vec() })
@@ -204,8 +210,9 @@ fn an_event_that_gains_a_route_precedes_an_oversized_one() {
 fn a_healthy_destination_behind_a_full_window_ends_an_outage() {
     for (broker, healthy) in [(Kafka, 1), (RabbitMq, 3)] {
         let outage = [Outage(broker, 20), Allow(healthy), Insert(3, healthy, Valid)];
-        // The 20 events of the outage overfill the window. The relay gets ample time to find the event for the healthy topic behind
-        // them, to park the others, and to confirm them all.
+        // The 20 events of the outage overfill the window. The relay gets ample time to find the
+        // event for the healthy topic behind them, to park the others, and to confirm them
+        // all.
         let rounds = [Run, Wait(11_000)].repeat(30);
         replay(&[SmallWindow], &[&outage[..], &rounds, &[ExpectConfirmed]].concat());
     }
@@ -473,8 +480,8 @@ fn the_copy_of_a_dead_lettered_event_is_removed() {
     reject_a_copied_event(DeadLetterTopic);
 }
 
-/// Every attempt to park the two events stores only the second. Both therefore stay in memory until a retry delivers them, and the
-/// stored row of the second must then be removed.
+/// Every attempt to park the two events stores only the second. Both therefore stay in memory until
+/// a retry delivers them, and the stored row of the second must then be removed.
 #[test]
 fn a_row_that_was_written_behind_a_missing_one_is_removed_after_its_delivery() {
     let rejection = [Insert(1, 2, Unsendable), Insert(1, 2, Valid), Run, AcceptPoison(true)];

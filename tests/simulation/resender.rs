@@ -1,13 +1,17 @@
-//! Drives the production `ResendMachine` in the core's simulation, and answers its queries from the committed events.
+//! Drives the production `ResendMachine` in the core's simulation, and answers its queries from the
+//! committed events.
 //!
-//! A resend works in batches. It finds the next keys, has the core *watch* them for new events, lists their rows, and then
-//! reads and sends these in pages. Rows are ordered by their key's number, and then by their `place`, which here means the
-//! value of the table's order column. An event's ID is its index in commit order.
+//! A resend works in batches. It finds the next keys, has the core *watch* them for new events,
+//! lists their rows, and then reads and sends these in pages. Rows are ordered by their key's
+//! number, and then by their `place`, which here means the value of the table's order column. An
+//! event's ID is its index in commit order.
 //!
-//! The `World` is the simulated database and clock, and its `coverage` records which situations a run has reached. With
-//! `has_short_key`, the ordering key omits the aggregate type. A `Checked` result fails if a guarantee is violated.
+//! The `World` is the simulated database and clock, and its `coverage` records which situations a
+//! run has reached. With `has_short_key`, the ordering key omits the aggregate type. A `Checked`
+//! result fails if a guarantee is violated.
 //!
-//! [`waits`] delays a query until recent commits are visible, and its result until the earlier events are confirmed.
+//! [`waits`] delays a query until recent commits are visible, and its result until the earlier
+//! events are confirmed.
 
 mod waits;
 
@@ -37,22 +41,27 @@ use crate::world::World;
 const MAX_PAGE_ROWS: usize = 3;
 const MAX_BATCH_KEYS: usize = 3;
 const BATCH_ROWS: usize = 9;
-/// A resender that takes this many steps without waiting is considered stuck in a loop, which fails the simulation.
+/// A resender that takes this many steps without waiting is considered stuck in a loop, which fails
+/// the simulation.
 pub const MAX_RESEND_STEPS: usize = 2000;
 
-/// The state of resends that outlives a session: what PostgreSQL stores, and what the checks need to know about deletions.
+/// The state of resends that outlives a session: what PostgreSQL stores, and what the checks need
+/// to know about deletions.
 #[derive(Default)]
 pub struct StoredResend {
     pub job: Option<ResendJob>,
     pub incomplete: Vec<IncompleteEntry>,
     /// The events whose rows the application has deleted.
     pub deleted: BTreeSet<usize>,
-    /// The deleted events whose rows were already gone when a resend listed their key. The resend cannot know of them, so the checks
-    /// allow it to leave an older event as the key's last record.
+    /// The deleted events whose rows were already gone when a resend listed their key. The resend
+    /// cannot know of them, so the checks allow it to leave an older event as the key's last
+    /// record.
     pub deleted_before_listing: BTreeSet<usize>,
-    /// The rows of keys whose resend began in one batch and continued in another, except each key's last listed row. The later batch
-    /// does not know which destinations got the key's older events. If one of these rows is deleted, the resend therefore cannot tell
-    /// that a destination is left with an old event, so the checks do not require it to record the key as incomplete.
+    /// The rows of keys whose resend began in one batch and continued in another, except each
+    /// key's last listed row. The later batch does not know which destinations got the key's
+    /// older events. If one of these rows is deleted, the resend therefore cannot tell
+    /// that a destination is left with an old event, so the checks do not require it to record the
+    /// key as incomplete.
     pub rows_of_continued_keys: BTreeSet<usize>,
 }
 
@@ -63,7 +72,8 @@ pub struct Resender {
     reports: mpsc::Receiver<ResendReport>,
     /// A page of events or a watch request that has not reached the core yet.
     order: Option<ResendOrder>,
-    /// A step that is waiting for commits to become visible, or for earlier events to be confirmed.
+    /// A step that is waiting for commits to become visible, or for earlier events to be
+    /// confirmed.
     pending: Option<PendingStep>,
     pub fails_next_query: bool,
     /// The number of the key at which the current batch began.
@@ -113,11 +123,14 @@ impl StoredResend {
 }
 
 impl Session<'_, '_> {
-    /// Requests a resend. So that one random number can produce both kinds, an even `key` selects that key, and an odd one all keys.
+    /// Requests a resend. So that one random number can produce both kinds, an even `key` selects
+    /// that key, and an odd one all keys.
     pub fn request_resend(&mut self, key: Key) {
-        // The request time identifies a resend, so it must be unique. The number of simulated actions so far serves as its seconds.
+        // The request time identifies a resend, so it must be unique. The number of simulated
+        // actions so far serves as its seconds.
         let asked_at = Timestamp::from_micros(self.world.actions_taken as i64 * 1_000_000);
-        // The job's `layout` will record the table and routes that its progress refers to, and starts empty.
+        // The job's `layout` will record the table and routes that its progress refers to, and
+        // starts empty.
         let mut job = ResendJob {
             asked_at,
             lsn: self.world.wal.end().lsn(),
@@ -168,7 +181,8 @@ impl Session<'_, '_> {
 
         let step = self.resender.machine.next_step(self.world.now);
         match &step {
-            // These queries must first wait until the streamed transactions `xids` are visible, or they would miss rows.
+            // These queries must first wait until the streamed transactions `xids` are visible, or
+            // they would miss rows.
             ResendStep::ListRows { xids, .. } | ResendStep::Read { xids, .. } => {
                 self.begin_wait(Awaited::Visibility { xids: xids.clone(), step })
             }
@@ -176,9 +190,11 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Carries out `step`, and gives the machine the result. Returns whether the resender can continue without waiting.
+    /// Carries out `step`, and gives the machine the result. Returns whether the resender can
+    /// continue without waiting.
     fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
-        // Once another process has taken over, this session may no longer store the resend's progress.
+        // Once another process has taken over, this session may no longer store the resend's
+        // progress.
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
@@ -215,7 +231,8 @@ impl Session<'_, '_> {
                 let layout = TableLayout {
                     oid: 1,
                     name,
-                    // The machine compares this text to detect a changed ordering key, so it only has to differ between the two keys.
+                    // The machine compares this text to detect a changed ordering key, so it only
+                    // has to differ between the two keys.
                     signature: world.routing.has_short_key.to_string(),
                 };
                 // The first argument identifies the database in which the OID is valid.
@@ -237,7 +254,8 @@ impl Session<'_, '_> {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
                 let keys: Vec<_> = keys.into_values().take(MAX_BATCH_KEYS).collect();
-                // With this flag, the machine gets the result only once the earlier events are confirmed.
+                // With this flag, the machine gets the result only once the earlier events are
+                // confirmed.
                 let awaits_backlog = awaits_backlog && !keys.is_empty();
                 return self.finish_listing(Listing::Keys(keys), awaits_backlog);
             }
@@ -248,7 +266,8 @@ impl Session<'_, '_> {
                 // A full batch also includes the rows that share the place of its last row.
                 let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
                 rows.retain(|row| last.is_none_or(|last| (row.key, row.place) <= last));
-                // The cursor's key continues from the previous batch. Record all its rows but the last.
+                // The cursor's key continues from the previous batch. Record all its rows but the
+                // last.
                 for pair in rows.windows(2) {
                     let row = &pair[0];
                     let next = &pair[1];
@@ -261,7 +280,8 @@ impl Session<'_, '_> {
             }
             ResendStep::Read { rows, .. } => {
                 for row in rows.iter().take(MAX_PAGE_ROWS) {
-                    // Tell the checks that the resend has read this row, and has thereby begun its key.
+                    // Tell the checks that the resend has read this row, and has thereby begun its
+                    // key.
                     world.observe_resend_read(row);
                 }
                 let rows = rows
@@ -271,7 +291,8 @@ impl Session<'_, '_> {
                 *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
             }
             ResendStep::Save(job, edits) => {
-                // `edits` change the stored list of incomplete keys. Verify them against what the simulation has observed.
+                // `edits` change the stored list of incomplete keys. Verify them against what the
+                // simulation has observed.
                 world.check_resend_save(job.as_deref(), &edits)?;
                 let stored = &mut world.resend;
                 let before = stored.incomplete.len();
@@ -294,12 +315,15 @@ impl Session<'_, '_> {
 }
 
 impl World<'_> {
-    /// Returns the event's row as a resend lists it. Every two adjacent events share a place, to exercise ties.
+    /// Returns the event's row as a resend lists it. Every two adjacent events share a place, to
+    /// exercise ties.
     fn row(&self, id: usize) -> ResendRow {
         let key = self.wal.events[id].key;
-        // Each event without a key needs a key number of its own. `NO_KEY` is above all real keys, so adding the ID gives an unused one.
+        // Each event without a key needs a key number of its own. `NO_KEY` is above all real keys,
+        // so adding the ID gives an unused one.
         let keyless_offset = if key == NO_KEY { id as i64 } else { 0 };
-        // A changed ordering key must change every number, which the model does by negating them. They start at 1 for that reason.
+        // A changed ordering key must change every number, which the model does by negating them.
+        // They start at 1 for that reason.
         let number = i64::from(key) + 1 + keyless_offset;
         ResendRow {
             key: if self.routing.has_short_key { -number } else { number },
@@ -308,7 +332,8 @@ impl World<'_> {
         }
     }
 
-    /// Returns the visible rows that match the job's filter and `condition`, in resend order. Records those that are deleted.
+    /// Returns the visible rows that match the job's filter and `condition`, in resend order.
+    /// Records those that are deleted.
     fn select_rows(&mut self, condition: impl Fn(&ResendRow) -> bool) -> Vec<ResendRow> {
         let wanted =
             self.resend.job.as_ref().and_then(|job| job.filter.key.as_ref()?.parse::<Key>().ok());

@@ -1,4 +1,5 @@
-//! Holds the sink names, routes and ordering key of the core's simulation, which can change during a run.
+//! Holds the sink names, routes and ordering key of the core's simulation, which can change during
+//! a run.
 //!
 //! There are two brokers, and each topic has one route to one of them.
 
@@ -19,11 +20,13 @@ pub struct Routing {
 }
 
 impl Routing {
-    /// Returns a distinct number for each route's topic and broker, by which a resend notices changed routes.
+    /// Returns a distinct number for each route's topic and broker, by which a resend notices
+    /// changed routes.
     pub fn route_hashes(&self) -> Vec<u32> {
         (0..TOPIC_COUNT)
             .filter(|topic| !self.is_removed[*topic])
-            // Each topic has two numbers: an even one for its initial broker, and the next odd one for the other broker.
+            // Each topic has two numbers: an even one for its initial broker, and the next odd one
+            // for the other broker.
             .map(|topic| 2 * topic as u32 + u32::from(self.is_moved[topic]))
             .collect()
     }
@@ -40,8 +43,9 @@ impl Routing {
         *flag = !*flag;
     }
 
-    /// Returns the name of the broker's sink. A rename turns `kafka` into `rabbitmq`, and `rabbitmq` into `renamed`. Parked events then
-    /// refer either to a sink name that no longer exists, or to one that now belongs to the other broker.
+    /// Returns the name of the broker's sink. A rename turns `kafka` into `rabbitmq`, and
+    /// `rabbitmq` into `renamed`. Parked events then refer either to a sink name that no longer
+    /// exists, or to one that now belongs to the other broker.
     pub fn sink_name(self, broker: Broker) -> &'static str {
         // `SINK_NAMES` is `kafka`, `rabbitmq` and `renamed`. Kafka has the index 0, and RabbitMQ 1.
         let index = broker as usize;
@@ -66,8 +70,8 @@ impl Routing {
         event.kind == Kind::Migrated && !self.has_former_columns
     }
 
-    /// Returns whether no route matches the event. An event of the kind `Filtered` does not use its topic's route: it matches a separate
-    /// route that drops it, and that is never removed.
+    /// Returns whether no route matches the event. An event of the kind `Filtered` does not use its
+    /// topic's route: it matches a separate route that drops it, and that is never removed.
     pub fn is_unmatched(self, event: &Event) -> bool {
         event.kind == Kind::Unmatched
             || (event.kind != Kind::Filtered && self.is_removed[event.topic])

@@ -1,22 +1,30 @@
-//! Proves that the core's simulation detects each sabotage: some *history* (settings and actions) passes without the
-//! deliberate bug, and violates the expected check with it.
+//! Proves that the core's simulation detects each sabotage: some *history* (settings and actions)
+//! passes without the deliberate bug, and violates the expected check with it.
 //!
 //! The scripted histories use these actions:
 //!
-//! - `Insert(key, topic, kind)` writes an event. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's or the webhook's.
-//! - `Run` lets the source, the sinks and the store do their pending work, and `Wait` takes milliseconds.
-//! - `Deny` and `Allow` make a topic fail and recover. `Isolate` degrades one under load, and `Heal` ends all faults.
-//! - `Resend(key)` starts a resend of that key. If a resend is already running, the action instead advances that resend, by more steps
-//!   for a higher number.
-//! - `Takeover` freezes the relay, which is *superseded* by another, and resumes when that one exits.
+//! - `Insert(key, topic, kind)` writes an event. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's
+//!   or the webhook's.
+//! - `Run` lets the source, the sinks and the store do their pending work, and `Wait` takes
+//!   milliseconds.
+//! - `Deny` and `Allow` make a topic fail and recover. `Isolate` degrades one under load, and
+//!   `Heal` ends all faults.
+//! - `Resend(key)` starts a resend of that key. If a resend is already running, the action instead
+//!   advances that resend, by more steps for a higher number.
+//! - `Takeover` freezes the relay, which is *superseded* by another, and resumes when that one
+//!   exits.
 //! - `LoseStandby` makes new commits invisible to queries, although the slot streams them.
-//! - `ReadTable(n)` starts a backfill of n events, and `DeleteRow(n)` deletes the row that has n newer ones.
-//! - `SavePosition` passes the confirmed position to the slot, and `LoseSource` ends the source's stream.
+//! - `ReadTable(n)` starts a backfill of n events, and `DeleteRow(n)` deletes the row that has n
+//!   newer ones.
+//! - `SavePosition` passes the confirmed position to the slot, and `LoseSource` ends the source's
+//!   stream.
 //! - `AcceptPoison` sets whether the sinks accept the events of the kind `Poison`.
 //!
-//! A key must *end on* its newest event, which means that this event reaches the destination last. A resend may *list* a key or a table
-//! as incomplete, which *excuses* it from that. The setting `Webhook` replaces RabbitMQ with a webhook that deduplicates resent events.
-//! `KafkaBatches` models Kafka's batches and their sequence numbers. `THREAD_FAULT` enables a sabotage for the current thread only.
+//! A key must *end on* its newest event, which means that this event reaches the destination last.
+//! A resend may *list* a key or a table as incomplete, which *excuses* it from that. The setting
+//! `Webhook` replaces RabbitMQ with a webhook that deduplicates resent events. `KafkaBatches`
+//! models Kafka's batches and their sequence numbers. `THREAD_FAULT` enables a sabotage for the
+//! current thread only.
 //!
 //! | Check | Is violated if |
 //! |---|---|
@@ -57,7 +65,8 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::IgnoreWalBudget, Check::Isolation),
         // This leaves parked events with their old routes after a change of the configuration.
         (Fault::SkipReroute, Check::Order),
-        // This rejects an event that needs a newer schema version, without first asking the registry for one.
+        // This rejects an event that needs a newer schema version, without first asking the
+        // registry for one.
         (Fault::SkipSchemaRefresh, Check::Confirmation),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
         // This removes a delivered event from the parking store before its receipt is stored.
@@ -83,7 +92,8 @@ fn isolating_a_degraded_destination_needs_breakers_adaptive_concurrency_and_back
         // This sabotage lets one destination take all of its sink's concurrent requests.
         (Fault::FixedConcurrency, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Throttles),
-        // This sabotage retries only one of the keys that fail for the same cause. The destination fails key 0 and all higher keys.
+        // This sabotage retries only one of the keys that fail for the same cause. The destination
+        // fails key 0 and all higher keys.
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
         assert_caught(
@@ -107,8 +117,9 @@ fn a_superseded_relay_starts_no_request() {
             &[Insert(0, 2, Kind::Valid); 3],
             &[RunSource, Takeover],
             &[Run; 4],
-            // The successor opens a new session and crashes, and the superseded relay resumes. Duplicates are checked per session, so
-            // the old event that it now sends violates `LastRecord` rather than `Duplicate`.
+            // The successor opens a new session and crashes, and the superseded relay resumes.
+            // Duplicates are checked per session, so the old event that it now sends
+            // violates `LastRecord` rather than `Duplicate`.
             &[SavePosition, LoseSource, Crash, Run, Run, Crash],
         ],
     );
@@ -128,13 +139,15 @@ fn a_takeover_excuses_only_the_duplicates_that_were_in_flight() {
     );
 }
 
-/// The sabotage retries a parked dead letter by sending the original event to its normal destination.
+/// The sabotage retries a parked dead letter by sending the original event to its normal
+/// destination.
 #[test]
 fn a_parked_dead_letter_does_not_return_to_its_route() {
     use Action::*;
     let parked = [Deny(2), Insert(0, 2, Kind::Poison), Run];
     let retry = [Wait(60_000), Run, Run];
-    // The checks tolerate messages that were in flight at a takeover. An earlier, unrelated takeover must not hide the bug.
+    // The checks tolerate messages that were in flight at a takeover. An earlier, unrelated
+    // takeover must not hide the bug.
     for start in [&[][..], &[Takeover]] {
         assert_caught(
             Fault::RerouteLetter,
@@ -145,8 +158,8 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
     }
 }
 
-/// The sabotage resends a key's events without first storing that it has started the key. After the crash, nothing then shows that the
-/// canceled resend has left the key incomplete.
+/// The sabotage resends a key's events without first storing that it has started the key. After the
+/// crash, nothing then shows that the canceled resend has left the key incomplete.
 #[test]
 fn a_resend_stores_a_key_as_started_before_it_sends() {
     use Action::*;
@@ -161,7 +174,8 @@ fn a_resend_stores_a_key_as_started_before_it_sends() {
     );
 }
 
-/// After the crash, the sabotage retries the rejected first event, which then arrives after the second one.
+/// After the crash, the sabotage retries the rejected first event, which then arrives after the
+/// second one.
 #[test]
 fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
     use Action::*;
@@ -194,8 +208,8 @@ fn a_resend_needs_a_reason_to_list_a_table() {
     }
 }
 
-/// Changing the ordering key during the resend of key 2 lists the whole table. That must not excuse key 0, which a later, sabotaged
-/// resend leaves on an old event.
+/// Changing the ordering key during the resend of key 2 lists the whole table. That must not excuse
+/// key 0, which a later, sabotaged resend leaves on an old event.
 #[test]
 fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
     use Action::*;
@@ -216,7 +230,8 @@ fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
 fn an_earlier_fault_is_no_reason_to_list_a_key() {
     use Action::*;
     let resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2)];
-    // The last of these faults continues during the resend, but at a topic that the key does not use.
+    // The last of these faults continues during the resend, but at a topic that the key does not
+    // use.
     for start in [&[][..], &[Crash], &[Deny(2), Allow(2)], &[Deny(3)]] {
         assert_caught(
             Fault::InventIncompleteKey,
@@ -227,7 +242,8 @@ fn an_earlier_fault_is_no_reason_to_list_a_key() {
     }
 }
 
-/// The webhook rejects the key's newest event during the resend. The sabotage lists the key under the wrong destination.
+/// The webhook rejects the key's newest event during the resend. The sabotage lists the key under
+/// the wrong destination.
 #[test]
 fn a_listed_key_excuses_only_the_destination_that_it_names() {
     use Action::*;
@@ -244,8 +260,9 @@ fn a_listed_key_excuses_only_the_destination_that_it_names() {
     }
 }
 
-/// The sabotage sends the later event to the key's new partition while the slot is still before the first event. After the restart,
-/// the first event is sent again, and follows the later one in that partition.
+/// The sabotage sends the later event to the key's new partition while the slot is still before the
+/// first event. After the restart, the first event is sent again, and follows the later one in that
+/// partition.
 #[test]
 fn a_new_partition_is_used_only_after_the_position_is_stored() {
     use Action::*;
@@ -264,7 +281,8 @@ fn a_new_partition_is_used_only_after_the_position_is_stored() {
     }
 }
 
-/// The sabotage queries the rows to resend while the newest one is delivered but still invisible, so the resend ends on an older event.
+/// The sabotage queries the rows to resend while the newest one is delivered but still invisible,
+/// so the resend ends on an older event.
 #[test]
 fn a_resend_queries_rows_only_once_the_streamed_ones_are_visible() {
     use Action::*;
@@ -286,7 +304,8 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2), Resend(0)];
     let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run];
     let continue_resend = [Resend(2), Run, Resend(2), Run, Resend(2)];
-    // With the sabotage, the resend takes the invisible row for a deleted one, and lists the key as incomplete without a reason.
+    // With the sabotage, the resend takes the invisible row for a deleted one, and lists the key as
+    // incomplete without a reason.
     assert_caught(
         Fault::ReadBeforeVisible,
         Check::Incomplete,
@@ -295,13 +314,15 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     );
 }
 
-/// A backfilled row may have a transaction ID from another server, which never becomes visible. The sabotage waits for it anyway.
+/// A backfilled row may have a transaction ID from another server, which never becomes visible. The
+/// sabotage waits for it anyway.
 #[test]
 fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     use Action::*;
     let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, SavePosition, Resend(2), Resend(2)];
     let backfill = [Insert(2, 2, Kind::Valid), Commit, ReadTable(1), RunSource];
-    // A resend normally waits for the backfill to end, which would hide the bug. A canceled one queries its rows without that wait.
+    // A resend normally waits for the backfill to end, which would hide the bug. A canceled one
+    // queries its rows without that wait.
     let continue_resend = [CancelResend, Resend(2), Resend(2)];
     assert_caught(
         Fault::AwaitPolledXids,
@@ -321,11 +342,12 @@ fn a_resend_does_not_overtake_the_backlog() {
     assert_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
 }
 
-/// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order. The sabotage has
-/// several batches of such records in flight anyway.
+/// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches
+/// in order. The sabotage has several batches of such records in flight anyway.
 #[test]
 fn old_records_need_a_single_batch_in_flight() {
-    // In both scripts, the first of two batches in flight fails. The records are backdated, or age during an outage.
+    // In both scripts, the first of two batches in flight fails. The records are backdated, or age
+    // during an outage.
     for parts in [producer_expiry::OLD_RECORDS, producer_expiry::LONG_OUTAGE] {
         assert_caught(Fault::PipelineOldRecords, Check::Order, Setting::KafkaBatches, parts);
     }
@@ -345,7 +367,8 @@ fn generated_histories_catch_pipelined_old_records() {
 /// The sabotage takes a Kafka delivery report as proof of delivery even if it has no offset.
 #[test]
 fn a_report_without_an_offset_proves_no_delivery() {
-    // In this script, Kafka forgets the producer while two batches are in flight, and the first of them fails.
+    // In this script, Kafka forgets the producer while two batches are in flight, and the first of
+    // them fails.
     assert_caught(
         Fault::TrustMissingOffset,
         Check::Confirmation,

@@ -1,15 +1,18 @@
-//! Replaces the relay's driver in the core's simulation: turns actions into inputs of the core, and checks every step.
+//! Replaces the relay's driver in the core's simulation: turns actions into inputs of the core, and
+//! checks every step.
 //!
-//! After the last action comes the *drain*, in which all faults end and the relay must finish its work. A *table read*
-//! simulates a backfill. A relay is *superseded* once another process has taken over. An event's ID is its index in commit
-//! order. `ensure!` returns a violation of the named check, and `coverage` only counts the situations that were reached.
+//! After the last action comes the *drain*, in which all faults end and the relay must finish its
+//! work. A *table read* simulates a backfill. A relay is *superseded* once another process has
+//! taken over. An event's ID is its index in commit order. `ensure!` returns a violation of the
+//! named check, and `coverage` only counts the situations that were reached.
 //!
-//! The `observe_` methods record what has happened in `world.facts`, which the checks read. An action's `nth` selects one of its
-//! candidates, such as the messages in flight. `world.conditions` says how the brokers currently behave. A resend `is_open` until it ends.
+//! The `observe_` methods record what has happened in `world.facts`, which the checks read. An
+//! action's `nth` selects one of its candidates, such as the messages in flight. `world.conditions`
+//! says how the brokers currently behave. A resend `is_open` until it ends.
 //!
-//! The submodules run the actions that are scenarios with their own checks: an outage of all destinations (`outage`), a catch-up in which
-//! no key may starve (`progress`), and a degraded destination that must not delay the others (`timeliness`).
-//! `pause` pauses and resumes sinks.
+//! The submodules run the actions that are scenarios with their own checks: an outage of all
+//! destinations (`outage`), a catch-up in which no key may starve (`progress`), and a degraded
+//! destination that must not delay the others (`timeliness`). `pause` pauses and resumes sinks.
 
 mod outage;
 mod pause;
@@ -59,22 +62,25 @@ pub enum Exit {
 }
 
 pub struct Session<'a, 'h> {
-    /// The simulated clock, database and brokers, which outlive the session, and what the checks know about them.
+    /// The simulated clock, database and brokers, which outlive the session, and what the checks
+    /// know about them.
     pub world: &'a mut World<'h>,
     pub resender: Resender,
     core: Core<'a>,
     effects: Effects,
-    /// The simulated sink clients, indexed by `Broker`. The field `0` of each is the mutex around it.
+    /// The simulated sink clients, indexed by `Broker`. The field `0` of each is the mutex around
+    /// it.
     clients: &'a [SharedClient; 2],
     /// The schema versions that this process has loaded from the simulated registry.
     schema: &'a mut LoadedSchema,
     window: Window,
-    /// This session's reader of the simulated WAL. Its `events` are the range of the IDs that it has read.
+    /// This session's reader of the simulated WAL. Its `events` are the range of the IDs that it
+    /// has read.
     stream: Stream,
     /// The store jobs that wait to be executed, and the answers that wait for the core.
     store_worker: Worker,
-    /// An upper bound on the events in the core that came from the store, a resend or the lookahead. The memory check allows them in
-    /// addition to the window.
+    /// An upper bound on the events in the core that came from the store, a resend or the
+    /// lookahead. The memory check allows them in addition to the window.
     extra_events: usize,
     /// The ID after the last event that the core has read, not counting those of the lookahead.
     read_until: usize,
@@ -92,7 +98,8 @@ impl<'a, 'h> Session<'a, 'h> {
         schema: &'a mut LoadedSchema,
         start: Position,
     ) -> Self {
-        // Take over the store. `lease` identifies this session as its owner, and `content` tells the core what is already parked.
+        // Take over the store. `lease` identifies this session as its owner, and `content` tells
+        // the core what is already parked.
         let (lease, mut content) = world.store.open(start, &mut world.wal);
         content.takes_receipts = world.has_setting(Setting::Receipts);
         Self {
@@ -112,14 +119,16 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
-    /// Applies actions until the session ends. Fails if a check is violated, or if the drain takes too long.
+    /// Applies actions until the session ends. Fails if a check is violated, or if the drain takes
+    /// too long.
     pub fn run(mut self) -> Checked<Exit> {
         self.pass_pauses();
         // The resender's first step gives the core the incomplete keys.
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
-            // Record the current faults, which could justify that a running resend leaves a key incomplete.
+            // Record the current faults, which could justify that a running resend leaves a key
+            // incomplete.
             self.world.observe_resend_obstacles(&self.stream.events, self.effects.confirm);
             if let Some(exit) = self.exit {
                 return Ok(exit);
@@ -142,7 +151,8 @@ impl<'a, 'h> Session<'a, 'h> {
         })
     }
 
-    /// Passes one input to the core, carries out the effects, and checks the confirmed position and the memory limit.
+    /// Passes one input to the core, carries out the effects, and checks the confirmed position and
+    /// the memory limit.
     pub fn step(&mut self, input: Input<'_>) -> Checked {
         if self.effects.end.is_some() {
             return Ok(());
@@ -156,7 +166,8 @@ impl<'a, 'h> Session<'a, 'h> {
             Input::Batches(_) if self.core.is_looking_ahead() => MAX_BATCH,
             _ => 0,
         };
-        // A final batch arrives after the session has ended, only to advance the position. The core keeps none of its events.
+        // A final batch arrives after the session has ended, only to advance the position. The core
+        // keeps none of its events.
         let is_final = matches!(input, Input::FinalBatch(_));
         let before = self.effects.confirm;
 
@@ -209,10 +220,12 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::RunSink(broker) => self.run_sink(broker)?,
             Action::RunStore => self.run_store()?,
-            // A write makes a message in flight reach the broker, which stores or rejects it. Its acknowledgement is a separate action.
+            // A write makes a message in flight reach the broker, which stores or rejects it. Its
+            // acknowledgement is a separate action.
             Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
             Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
-            // The broker receives every message in flight, but the core hears only of one acknowledgement.
+            // The broker receives every message in flight, but the core hears only of one
+            // acknowledgement.
             Action::AckOnly(broker, nth) => {
                 self.with_client(broker, |client| {
                     // Index 0 selects the oldest message that is not written yet.
@@ -227,7 +240,8 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::FailBatch(nth, error) => {
                 self.with_client(Broker::Kafka, |it| it.fail_batch(nth, error))?;
             }
-            // Later Kafka records get timestamps this far in the past, which can make the broker forget their producer.
+            // Later Kafka records get timestamps this far in the past, which can make the broker
+            // forget their producer.
             Action::Backdate(minutes) => {
                 self.change_conditions(|it| it.record_age_minutes = minutes);
             }
@@ -235,7 +249,8 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
-                // The messages in flight are lost, and the relay must send them again. `SlowStart` is its normal pace.
+                // The messages in flight are lost, and the relay must send them again. `SlowStart`
+                // is its normal pace.
                 self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
             }
             Action::BrokerDown(broker) => {
@@ -258,10 +273,12 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Degrade(topic, how) => {
                 self.change_conditions(|it| it.degraded[topic] = Some(how));
             }
-            // This degrades the topic under load, and checks that the events of other topics stay timely.
+            // This degrades the topic under load, and checks that the events of other topics stay
+            // timely.
             Action::Isolate(topic, how) => self.check_isolation(topic, how)?,
             Action::Outage(broker, events) => {
-                // `broker` itself stays up, but its topics become unavailable, and the other broker goes down.
+                // `broker` itself stays up, but its topics become unavailable, and the other broker
+                // goes down.
                 let is_down = false;
                 self.run_outage(broker, events, is_down)?;
             }
@@ -313,7 +330,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.request_resend(key);
                 self.run_resender(INITIAL_RESEND_STEPS)?;
             }
-            // While a resend is running, `key` serves only as a random number from 0 to 4, which advances the resend by 1 to 9 steps.
+            // While a resend is running, `key` serves only as a random number from 0 to 4, which
+            // advances the resend by 1 to 9 steps.
             Action::Resend(key) => self.run_resender(1 + 2 * usize::from(key))?,
             Action::CancelResend => self.cancel_resend(),
             Action::FailResendQuery => self.resender.fails_next_query = true,
@@ -341,7 +359,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.exit = Some(Exit::Process);
             }
             Action::Takeover => {
-                // This process loses its lease and freezes, so its messages in flight may arrive late.
+                // This process loses its lease and freezes, so its messages in flight may arrive
+                // late.
                 self.core.set_owned_until(Some(self.world.now));
                 for id in self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()) {
                     if let Some(facts) = self.world.facts.get_mut(id) {
@@ -352,16 +371,19 @@ impl<'a, 'h> Session<'a, 'h> {
                     client.0.lock().supersede();
                 }
 
-                // The successor takes the following actions. This process resumes after it, unless the simulation is over.
+                // The successor takes the following actions. This process resumes after it, unless
+                // the simulation is over.
                 self.world.frozen_processes += 1;
                 let successor_exit = self.world.run_process()?;
                 self.exit = (successor_exit == Exit::Drained).then_some(Exit::Drained);
                 self.world.frozen_processes -= 1;
-                // The empty change gives this process's clients the conditions that have changed meanwhile.
+                // The empty change gives this process's clients the conditions that have changed
+                // meanwhile.
                 self.change_conditions(|_| {});
                 self.pass_pauses();
             }
-            // The frozen process would resume with its old routes, but the checks know only one configuration.
+            // The frozen process would resume with its old routes, but the checks know only one
+            // configuration.
             Action::Reconfigure(_) if self.world.frozen_processes > 0 => {}
             Action::Reconfigure(edit) => {
                 self.world.reconfigure(edit);
@@ -376,18 +398,22 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(())
     }
 
-    /// Ends all faults. The relay then continues its resend, or loses its source if it is superseded.
+    /// Ends all faults. The relay then continues its resend, or loses its source if it is
+    /// superseded.
     fn heal(&mut self) -> Checked {
         self.world.commit();
         self.world.wal.restore_standby();
         self.schema.set_encryption_rule(false);
-        // Each call either begins or completes a refresh of the schemas. Three calls complete a pending one, and then run a new one.
+        // Each call either begins or completes a refresh of the schemas. Three calls complete a
+        // pending one, and then run a new one.
         for _ in 0..3 {
             self.schema.refresh(self.world.now.instant);
         }
         self.change_conditions(|conditions| {
-            // Keep the conditions that describe the setup rather than a fault: how Kafka is modeled and configured, whether its client has a
-            // deliberate bug (`sends_withdrawn_messages`), and whether RabbitMQ's client stands in for the HTTP sink (`is_webhook`).
+            // Keep the conditions that describe the setup rather than a fault: how Kafka is modeled
+            // and configured, whether its client has a deliberate bug
+            // (`sends_withdrawn_messages`), and whether RabbitMQ's client stands in for the HTTP
+            // sink (`is_webhook`).
             *conditions = Conditions {
                 accepts_poison: true,
                 has_kafka_batches: conditions.has_kafka_batches,
@@ -424,7 +450,8 @@ impl<'a, 'h> Session<'a, 'h> {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    /// Ends the session as the core has decided, and confirms the final position if the source is still connected.
+    /// Ends the session as the core has decided, and confirms the final position if the source is
+    /// still connected.
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         let (settled, unrecorded_receipts) = self.core.resume_point();
         if matches!(end, SessionEnd::SourceLost(_)) {
@@ -432,7 +459,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 .coverage
                 .record_if(Reached::CarriedReceipts, !unrecorded_receipts.is_empty());
             self.world.store.record_receipts(&unrecorded_receipts);
-            // The next session starts at `settled`, and reads nothing before it again, so it is checked like a confirmed position.
+            // The next session starts at `settled`, and reads nothing before it again, so it is
+            // checked like a confirmed position.
             if self.is_owner() && settled != self.effects.confirm {
                 self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;
             }
@@ -442,15 +470,17 @@ impl<'a, 'h> Session<'a, 'h> {
         let (situation, exit) = match end {
             SessionEnd::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
             SessionEnd::Stopped => (Reached::CleanStop, Exit::Process),
-            // The core needs a new session before it uses a topic's added partitions, so coverage counts a reopen as that situation.
+            // The core needs a new session before it uses a topic's added partitions, so coverage
+            // counts a reopen as that situation.
             SessionEnd::Reopen => (Reached::NewPartition, Exit::Reopen),
             SessionEnd::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
         };
         self.world.coverage.record(situation);
 
         if self.core.is_connected() {
-            // Like the real driver, keep passing positions to the core while it can still confirm them: all its events are settled, or it
-            // waits for its parked events to become durable.
+            // Like the real driver, keep passing positions to the core while it can still confirm
+            // them: all its events are settled, or it waits for its parked events to
+            // become durable.
             while (self.core.is_idle() || self.core.awaits_barrier())
                 && let Some(batch) = self.next_batch(MAX_BATCH)
             {
@@ -481,7 +511,8 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
-    /// Reads up to `limit` changes, if there are any and the window has room. Sizes are not modeled, so a batch reserves one byte.
+    /// Reads up to `limit` changes, if there are any and the window has room. Sizes are not
+    /// modeled, so a batch reserves one byte.
     fn next_batch(&mut self, limit: usize) -> Option<Batch> {
         if !self.is_owner() || self.stream.received() == self.world.wal.source_end() {
             return None;
@@ -515,7 +546,8 @@ impl<'a, 'h> Session<'a, 'h> {
         }
         if duration >= TICK_INTERVAL {
             let wal = &self.world.wal;
-            // The tick tells the core whether a table read has reached its end, or else how far the WAL has grown.
+            // The tick tells the core whether a table read has reached its end, or else how far the
+            // WAL has grown.
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
             let limits_age = self.world.has_setting(Setting::MaxOutage);
@@ -526,7 +558,8 @@ impl<'a, 'h> Session<'a, 'h> {
             });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
 
-            // In both states the WAL budget is exceeded. `Capped` means that parking has reached the limit on the WAL that it may write.
+            // In both states the WAL budget is exceeded. `Capped` means that parking has reached
+            // the limit on the WAL that it may write.
             self.world
                 .coverage
                 .record_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
@@ -534,7 +567,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 .coverage
                 .record_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
             let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
-            // Only breakers that a hanging destination has opened count. The simulated sinks report those timeouts as "no response".
+            // Only breakers that a hanging destination has opened count. The simulated sinks report
+            // those timeouts as "no response".
             let is_open = sinks.any(|sink| {
                 sink.open_breakers.iter().any(|breaker| breaker.reason.contains("no response"))
             });
@@ -551,7 +585,8 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
-    /// Applies `act` to the broker's client, and checks the messages that the broker has stored as a result.
+    /// Applies `act` to the broker's client, and checks the messages that the broker has stored as
+    /// a result.
     fn with_client(&mut self, broker: Broker, act: impl FnOnce(&mut Client)) -> Checked {
         let mut client = self.clients[broker as usize].0.lock();
         act(&mut client);
@@ -560,7 +595,8 @@ impl<'a, 'h> Session<'a, 'h> {
         self.observe_sinks()
     }
 
-    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
+    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the
+    /// core the reports.
     fn run_sink(&mut self, broker: Broker) -> Checked {
         self.with_client(broker, |client| {
             let oldest = 0;
@@ -614,8 +650,9 @@ impl<'a, 'h> Session<'a, 'h> {
             .jobs
             .iter()
             .filter(|other| discriminant(*other) == discriminant(&job));
-        // Only one job of each kind may be pending, with two exceptions. `RecordRejection` jobs are not limited. `Record`, which writes
-        // receipts, may have two: before the core removes delivered events from the store, it submits their receipts, even if an earlier
+        // Only one job of each kind may be pending, with two exceptions. `RecordRejection` jobs are
+        // not limited. `Record`, which writes receipts, may have two: before the core
+        // removes delivered events from the store, it submits their receipts, even if an earlier
         // write of receipts is still pending.
         let max_pending = if matches!(job, StoreJob::Record(_)) { 2 } else { 1 };
         let is_within_limit = pending.count() < max_pending;
@@ -633,7 +670,8 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(())
     }
 
-    /// Runs the oldest pending store job, if any. `execution` says whether it succeeds, fails, succeeds in part or loses its answer.
+    /// Runs the oldest pending store job, if any. `execution` says whether it succeeds, fails,
+    /// succeeds in part or loses its answer.
     fn execute_store_job(&mut self, execution: Execution) -> Checked {
         if self.store_worker.jobs.is_empty() {
             return Ok(());
@@ -642,7 +680,8 @@ impl<'a, 'h> Session<'a, 'h> {
         self.world.check_store()
     }
 
-    /// Gives the core the store's next answer. If that completes a skip, checks the reply to the operator.
+    /// Gives the core the store's next answer. If that completes a skip, checks the reply to the
+    /// operator.
     fn pass_store_answer(&mut self) -> Checked {
         let Some(answer) = self.store_worker.answers.pop_front() else { return Ok(()) };
         self.world.coverage.record_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
@@ -670,7 +709,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 Ok(())
             }
             Some(Ok(reply)) if self.is_skipping => {
-                // `in_doubt` is the number of skipped events that, as the reply warns, a broker may have received.
+                // `in_doubt` is the number of skipped events that, as the reply warns, a broker may
+                // have received.
                 self.world.check_skip(&affected, &in_flight, reply.in_doubt)
             }
             _ => Ok(()),
@@ -697,7 +737,8 @@ impl<'a, 'h> Session<'a, 'h> {
         self.step(Input::Request(request))
     }
 
-    /// Returns the ID of one of the events that an operator can know from the log or from `parked list`.
+    /// Returns the ID of one of the events that an operator can know from the log or from `parked
+    /// list`.
     fn nth_rejected_or_stored_event(&self, nth: usize) -> Option<usize> {
         let World { wal, store, facts, .. } = &*self.world;
         let is_rejected_or_stored = |id: &usize| {
@@ -707,9 +748,10 @@ impl<'a, 'h> Session<'a, 'h> {
         nth_wrapping((0..self.stream.events.end).filter(is_rejected_or_stored), nth)
     }
 
-    /// Builds a request to skip the events that would keep the drain from ending: the unroutable ones, and dead letters that fill a small
-    /// store. Returns `None` if there are none. Even an empty request would make the core reread the store, which could revive a core
-    /// that is stuck, and so hide a bug.
+    /// Builds a request to skip the events that would keep the drain from ending: the unroutable
+    /// ones, and dead letters that fill a small store. Returns `None` if there are none. Even
+    /// an empty request would make the core reread the store, which could revive a core that is
+    /// stuck, and so hide a bug.
     fn skip_undeliverable(&self) -> Option<ParkedRequest> {
         let World { wal, store, .. } = &*self.world;
         let needs_skip = |id: &usize| {
@@ -721,7 +763,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 Some(ParkedState::Skipped) => false,
                 Some(ParkedState::Dead) => self.world.has_setting(Setting::SmallStore),
                 Some(ParkedState::Parked | ParkedState::Halted) => is_unroutable,
-                // An event that is not stored can only be waiting if the confirmed position has not passed it.
+                // An event that is not stored can only be waiting if the confirmed position has not
+                // passed it.
                 None => is_unroutable && event.place >= self.effects.confirm.next_row_place(),
             }
         };

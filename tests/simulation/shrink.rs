@@ -1,11 +1,13 @@
-//! Shrinks a failing history, which is the settings and actions of one simulation, so that the failure is reported with
-//! a short reproduction. It removes items for as long as the same check fails (delta debugging).
+//! Shrinks a failing history, which is the settings and actions of one simulation, so that the
+//! failure is reported with a short reproduction. It removes items for as long as the same check
+//! fails (delta debugging).
 
 use crate::actions::History;
 use crate::checks::Violation;
 use crate::world;
 
-/// How many consecutive items the first pass tries to remove at once. Each further pass halves the number.
+/// How many consecutive items the first pass tries to remove at once. Each further pass halves the
+/// number.
 const INITIAL_CHUNK_LENGTH: usize = 16;
 
 /// Returns the shrunk history and its violation, which is of the same check as `violation`.
@@ -23,8 +25,8 @@ pub fn shrink(
     (History { settings, actions }, violation)
 }
 
-/// Removes items from `list` until no single one can be removed, and returns the rest with its violation.
-/// `find_violation` runs a candidate list, and returns `None` if that passes.
+/// Removes items from `list` until no single one can be removed, and returns the rest with its
+/// violation. `find_violation` runs a candidate list, and returns `None` if that passes.
 pub fn shrink_list<T: Clone>(
     mut list: Vec<T>,
     mut violation: Violation,

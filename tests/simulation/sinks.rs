@@ -1,15 +1,18 @@
-//! Models the Kafka, RabbitMQ and HTTP sinks for the simulation, with the reports and flow control of the real ones.
+//! Models the Kafka, RabbitMQ and HTTP sinks for the simulation, with the reports and flow control
+//! of the real ones.
 //!
-//! A [`Client`] stands for one sink together with its broker. The core calls it through [`SinkClient`]. The simulation's
-//! actions move each message along, and its checks read the resulting [`Observation`]s.
+//! A [`Client`] stands for one sink together with its broker. The core calls it through
+//! [`SinkClient`]. The simulation's actions move each message along, and its checks read the
+//! resulting [`Observation`]s.
 //!
 //! ```text
 //! enqueue ──▶ in flight ── write ──▶ written by the broker ── ack ──▶ reported as acknowledged
 //!                 └── write or nack ──▶ reported as rejected, or returned for a retry
 //! ```
 //!
-//! A reset discards the messages in flight, written or not. A parameter `nth` selects one of the eligible messages,
-//! modulo their number, and the action applies to the oldest such message in the same lane.
+//! A reset discards the messages in flight, written or not. A parameter `nth` selects one of the
+//! eligible messages, modulo their number, and the action applies to the oldest such message in the
+//! same lane.
 //!
 //! Besides the outcomes of messages, the client puts these reports into the core's mailbox:
 //!
@@ -20,10 +23,12 @@
 //! | `Withdrawn` | These messages were taken back before they reached the broker |
 //! | `Reset` | The core must enqueue all unanswered messages again, at the given pace |
 //!
-//! At the pace `SlowStart`, a lane has one message in flight until its first acknowledgement. At `OneByOne`, it never has more.
+//! At the pace `SlowStart`, a lane has one message in flight until its first acknowledgement. At
+//! `OneByOne`, it never has more.
 //!
-//! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers. `degraded` adds destinations that hang,
-//! answer slowly, throttle or fail for some keys while their broker is up. `requests` lets several messages share a request, as with SQS.
+//! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers.
+//! `degraded` adds destinations that hang, answer slowly, throttle or fail for some keys while
+//! their broker is up. `requests` lets several messages share a request, as with SQS.
 
 mod batches;
 mod degraded;
@@ -66,7 +71,8 @@ pub struct Conditions {
     pub accepts_poison: bool,
     /// The partition count of every Kafka topic.
     pub partitions: u64,
-    /// Whether Kafka's client has a deliberate bug: it reports messages as withdrawn, and sends them anyway.
+    /// Whether Kafka's client has a deliberate bug: it reports messages as withdrawn, and sends
+    /// them anyway.
     pub sends_withdrawn_messages: bool,
     /// Whether the client of `Broker::RabbitMq` behaves like the HTTP sink instead.
     pub is_webhook: bool,
@@ -101,13 +107,15 @@ pub struct Message {
     pub timestamp: Option<i64>,
     pub broker: Broker,
     pub is_resent: bool,
-    /// The value of the header `pgoutbox-resent`, which identifies the resend that the message belongs to.
+    /// The value of the header `pgoutbox-resent`, which identifies the resend that the message
+    /// belongs to.
     pub resend_header: Option<Bytes>,
     pub key: Key,
     /// Whether the message was in flight when another relay took over.
     pub is_superseded: bool,
-    /// Whether the message follows the sink's first *eviction*, in which Kafka forgets an idempotent producer without warning. The broker
-    /// then accepts any sequence number, so a later batch can overtake a failed one. The sink cannot foresee the first eviction, so the
+    /// Whether the message follows the sink's first *eviction*, in which Kafka forgets an
+    /// idempotent producer without warning. The broker then accepts any sequence number, so a
+    /// later batch can overtake a failed one. The sink cannot foresee the first eviction, so the
     /// checks tolerate that disorder.
     pub follows_eviction: bool,
 }
@@ -118,7 +126,8 @@ pub enum Observation {
     /// The broker has stored the message.
     Written(Message),
     RejectedAsPoison(Message),
-    /// The relay will never learn whether the event with this ID was written, so it may send it again.
+    /// The relay will never learn whether the event with this ID was written, so it may send it
+    /// again.
     Abandoned(usize),
     /// The simulation has reached a situation that its coverage statistics count.
     Reached(Reached),
@@ -127,7 +136,8 @@ pub enum Observation {
 #[derive(Debug)]
 struct InFlight {
     id: DeliveryId,
-    /// Identifies the request that carries the message. Only the messages of a batch share a number.
+    /// Identifies the request that carries the message. Only the messages of a batch share a
+    /// number.
     request_number: usize,
     message: Message,
     /// Whether the broker has stored the message, so that only the acknowledgement is missing.
@@ -145,28 +155,36 @@ pub struct Client {
     pub requests: usize,
     /// Whether the core has called `enqueue` in its current step.
     pub was_offered_event: bool,
-    /// The time since a degraded destination last accepted a message, by which a throttling one limits its rate.
+    /// The time since a degraded destination last accepted a message, by which a throttling one
+    /// limits its rate.
     time_since_last_accepted: Duration,
     broker: Broker,
     conditions: Conditions,
     in_flight: Vec<InFlight>,
-    /// How many reports the client has put into the mailbox, which is also the number of the last one.
+    /// How many reports the client has put into the mailbox, which is also the number of the last
+    /// one.
     report_count: u64,
     /// The client accepts no message until the core has taken the report with this number.
     paused_until_report: u64,
-    /// The number of the report that announced Kafka's partitions, or `None` while they are unknown.
+    /// The number of the report that announced Kafka's partitions, or `None` while they are
+    /// unknown.
     metadata_report: Option<u64>,
-    /// The partition count that assigns events to lanes. It follows the broker's only when the relay adopts new lanes.
+    /// The partition count that assigns events to lanes. It follows the broker's only when the
+    /// relay adopts new lanes.
     partitions: u64,
     /// Whether each Kafka topic was reported as blocked, so that its lanes accept no events.
     is_topic_blocked: [bool; TOPIC_COUNT],
-    /// The partitions that the current producer has written to, and that therefore check its sequence numbers.
+    /// The partitions that the current producer has written to, and that therefore check its
+    /// sequence numbers.
     written_partitions: Vec<Lane>,
-    /// Kafka's batches and sequence numbers. It stays empty unless [`Conditions::has_kafka_batches`] is set.
+    /// Kafka's batches and sequence numbers. It stays empty unless
+    /// [`Conditions::has_kafka_batches`] is set.
     producer: Producer,
-    /// Whether the relay has taken back the messages in flight. No new ones are accepted until none is left.
+    /// Whether the relay has taken back the messages in flight. No new ones are accepted until
+    /// none is left.
     is_withdrawing: bool,
-    /// Whether the client has declined a message because it was full, and must report when it has room again.
+    /// Whether the client has declined a message because it was full, and must report when it has
+    /// room again.
     must_report_room: bool,
 }
 
@@ -204,7 +222,8 @@ impl SinkClient for SharedClient {
     /// Returns the event's lane, and whether that lane accepts events now.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let client = self.0.lock();
-        // `ordering_key` is the key's hash. Events without a key are spread over the lanes by their IDs.
+        // `ordering_key` is the key's hash. Events without a key are spread over the lanes by their
+        // IDs.
         let hash = event.ordering_key.unwrap_or_else(|| event_id(event) as u64);
         if client.broker == Broker::RabbitMq {
             return (Lane(hash), true);
@@ -239,7 +258,8 @@ impl SinkClient for SharedClient {
         }
     }
 
-    /// Returns the webhook's limit on events in flight. Without batches, it is reached before the client is full.
+    /// Returns the webhook's limit on events in flight. Without batches, it is reached before the
+    /// client is full.
     fn concurrency(&self) -> Option<usize> {
         let client = self.0.lock();
         client.is_webhook().then_some((MAX_MESSAGES_IN_FLIGHT - 1) * client.batch_size())
@@ -253,7 +273,8 @@ impl SinkClient for SharedClient {
         self.0.lock().is_webhook()
     }
 
-    /// Hands the messages in flight back to the relay if one of Kafka's has gone unanswered for `RESPONSE_TIMEOUT`.
+    /// Hands the messages in flight back to the relay if one of Kafka's has gone unanswered for
+    /// `RESPONSE_TIMEOUT`.
     fn withdraw_stalled(&mut self) {
         self.0.lock().replace_hanging_producer(RESPONSE_TIMEOUT);
     }
@@ -310,7 +331,8 @@ impl Client {
         self.in_flight.is_empty() && !self.has_reports() && !self.is_withdrawing
     }
 
-    /// Returns whether the broker will receive nothing more, apart from withdrawn messages, which are in doubt.
+    /// Returns whether the broker will receive nothing more, apart from withdrawn messages, which
+    /// are in doubt.
     pub fn is_drained(&self) -> bool {
         self.is_withdrawing || self.in_flight.is_empty()
     }
@@ -324,14 +346,16 @@ impl Client {
         self.in_flight.iter().map(|it| it.message.event).collect()
     }
 
-    /// Flags the messages in flight when another relay takes over, because they can still reach the broker.
+    /// Flags the messages in flight when another relay takes over, because they can still reach the
+    /// broker.
     pub fn supersede(&mut self) {
         for in_flight in &mut self.in_flight {
             in_flight.message.is_superseded = true;
         }
     }
 
-    /// Adopts new conditions, and reports whether the broker went down or came back, and which topics have recovered.
+    /// Adopts new conditions, and reports whether the broker went down or came back, and which
+    /// topics have recovered.
     pub fn update(&mut self, conditions: Conditions) {
         let was_down = self.is_down();
         self.conditions = conditions;
@@ -351,7 +375,8 @@ impl Client {
         }
     }
 
-    /// Does the client's background work: fetches Kafka's metadata, and reports when there is room again.
+    /// Does the client's background work: fetches Kafka's metadata, and reports when there is room
+    /// again.
     pub fn poll(&mut self) {
         if self.is_down() {
             return;
@@ -406,7 +431,8 @@ impl Client {
             return;
         }
         let Some(index) = self.select_written(nth) else { return };
-        // Count two situations for the coverage: an acknowledgement that overtakes an older message, and one that follows a withdrawal.
+        // Count two situations for the coverage: an acknowledgement that overtakes an older
+        // message, and one that follows a withdrawal.
         if index > 0 {
             self.observations.push(Observation::Reached(Reached::ReorderedAck));
         }
@@ -416,7 +442,8 @@ impl Client {
         self.complete(index, Outcome::Acknowledged);
     }
 
-    /// Makes RabbitMQ nack an unwritten message. The failure is *in doubt*: the relay cannot rule out that a queue has the message.
+    /// Makes RabbitMQ nack an unwritten message. The failure is *in doubt*: the relay cannot rule
+    /// out that a queue has the message.
     pub fn nack(&mut self, nth: usize) {
         let Some(index) = self.select_unwritten(nth) else { return };
         self.observations.push(Observation::Reached(Reached::Nack));
@@ -426,8 +453,8 @@ impl Client {
         );
     }
 
-    /// Replaces the connection or producer. That loses everything in flight, whether or not the broker has it, and the relay
-    /// must enqueue it again at `pace`.
+    /// Replaces the connection or producer. That loses everything in flight, whether or not the
+    /// broker has it, and the relay must enqueue it again at `pace`.
     pub fn reset(&mut self, pace: Pace) {
         if !self.in_flight.is_empty() {
             self.observations.push(Observation::Reached(Reached::ResetInFlight));
@@ -446,7 +473,8 @@ impl Client {
         self.observations.extend(events.map(Observation::Abandoned));
     }
 
-    /// Replaces Kafka's producer, and reports the messages that the broker has not written as withdrawn.
+    /// Replaces Kafka's producer, and reports the messages that the broker has not written as
+    /// withdrawn.
     fn purge(&mut self) {
         let unwritten: Vec<_> = self.in_flight.extract_if(.., |it| !it.is_written).collect();
         if !unwritten.is_empty() {
@@ -460,7 +488,8 @@ impl Client {
             if self.conditions.sends_withdrawn_messages { unwritten } else { Vec::new() };
     }
 
-    /// Returns `false` if the client cannot accept the message now. An unsendable message is accepted and then rejected.
+    /// Returns `false` if the client cannot accept the message now. An unsendable message is
+    /// accepted and then rejected.
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
         self.was_offered_event = true;
         if self.is_withdrawing || self.mailbox.reports_taken() < self.paused_until_report {
@@ -477,11 +506,13 @@ impl Client {
             return false;
         }
 
-        // An event's payload shows its kind. The client rejects an `Unsendable` one without sending it, unless poison is now accepted.
+        // An event's payload shows its kind. The client rejects an `Unsendable` one without sending
+        // it, unless poison is now accepted.
         if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
             self.reject_as_poison(id, message);
-            // Kafka's lanes can have several events in flight. The client pauses until the core has seen the rejection, so that no later
-            // event of the key overtakes the rejected one.
+            // Kafka's lanes can have several events in flight. The client pauses until the core has
+            // seen the rejection, so that no later event of the key overtakes the
+            // rejected one.
             if self.broker == Broker::Kafka {
                 self.report(Report::Room);
                 self.paused_until_report = self.report_count;
@@ -514,9 +545,10 @@ impl Client {
         self.select_lane_head(nth, is_written)
     }
 
-    /// Selects a lane, and returns the index in `in_flight` of its oldest message with this value of `is_written`. Lanes thus
-    /// progress independently of each other, each in order. Returns `None` if the broker is down or if that message's
-    /// destination hangs or is too slow to answer yet.
+    /// Selects a lane, and returns the index in `in_flight` of its oldest message with this value
+    /// of `is_written`. Lanes thus progress independently of each other, each in order. Returns
+    /// `None` if the broker is down or if that message's destination hangs or is too slow to
+    /// answer yet.
     fn select_lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
         if self.is_down() {
             return None;
@@ -540,8 +572,8 @@ impl Client {
         self.observations.push(Observation::Written(message.clone()));
     }
 
-    /// Fails the message at `index`, whose topic is unavailable or denied. RabbitMQ returns only that message. Kafka blocks
-    /// the whole topic and replaces its producer.
+    /// Fails the message at `index`, whose topic is unavailable or denied. RabbitMQ returns only
+    /// that message. Kafka blocks the whole topic and replaces its producer.
     fn fail_write_to_topic(&mut self, index: usize, topic: Topic) {
         let failure = if self.conditions.is_unavailable[topic] {
             Failure::transient("no quorum").unacknowledged()
@@ -550,8 +582,9 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            // A failure's scope says whether the event, its destination or the sink is at fault. An HTTP error does not reveal that, so
-            // `with_sink_scope` makes the scope unknown if this client models a webhook.
+            // A failure's scope says whether the event, its destination or the sink is at fault. An
+            // HTTP error does not reveal that, so `with_sink_scope` makes the scope
+            // unknown if this client models a webhook.
             self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }
@@ -564,8 +597,9 @@ impl Client {
 
     /// Replaces Kafka's producer after the broker has rejected a poison event in `lane`.
     fn fail_producer(&mut self, lane: Lane) {
-        // A partition accepts any sequence number from a producer that it does not know. If the rejected message was the
-        // producer's first, the next valid one is therefore written despite the gap.
+        // A partition accepts any sequence number from a producer that it does not know. If the
+        // rejected message was the producer's first, the next valid one is therefore
+        // written despite the gap.
         let next = self
             .in_flight
             .iter()
@@ -575,7 +609,8 @@ impl Client {
         {
             self.store_at_broker(next);
         }
-        // If the lane had other messages in flight, the relay continues one by one, so that a rejection identifies its event.
+        // If the lane had other messages in flight, the relay continues one by one, so that a
+        // rejection identifies its event.
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
     }
 
@@ -587,7 +622,8 @@ impl Client {
         ));
     }
 
-    /// Removes the message at `index` from those in flight, and reports its outcome together with those of its batch.
+    /// Removes the message at `index` from those in flight, and reports its outcome together with
+    /// those of its batch.
     fn complete(&mut self, index: usize, outcome: Outcome) {
         let InFlight { id, request_number, .. } = self.in_flight.remove(index);
         let mut outcomes = self.complete_rest_of_request(request_number, &outcome);
@@ -597,7 +633,8 @@ impl Client {
         }
     }
 
-    /// Tells the core to look up the lane again for every event that waits for a partition of `topic`.
+    /// Tells the core to look up the lane again for every event that waits for a partition of
+    /// `topic`.
     fn report_lane_changes(&mut self, topic: Topic) {
         for number in 0..self.partitions {
             self.report(Report::Relane(partition_lane(topic, number)));
@@ -609,8 +646,8 @@ impl Client {
         self.report_count += 1;
     }
 
-    /// Returns whether the message will be rejected. The client rejects `Kind::Unsendable` for every topic. The broker
-    /// rejects `Kind::Poison`, except in the dead-letter topic.
+    /// Returns whether the message will be rejected. The client rejects `Kind::Unsendable` for
+    /// every topic. The broker rejects `Kind::Poison`, except in the dead-letter topic.
     fn is_poison(&self, message: &Message) -> bool {
         let is_invalid = message.value == payload(Kind::Unsendable)
             || (message.value == payload(Kind::Poison) && message.topic.is_some());
@@ -627,7 +664,8 @@ impl Client {
     }
 }
 
-/// Returns the lane of a topic's partition. Each topic has its own range of `MAX_PARTITIONS` lane numbers.
+/// Returns the lane of a topic's partition. Each topic has its own range of `MAX_PARTITIONS` lane
+/// numbers.
 fn partition_lane(topic: Topic, number: u64) -> Lane {
     Lane(topic as u64 * MAX_PARTITIONS + number)
 }

@@ -1,10 +1,12 @@
-//! Models the simulation's source: a write-ahead log with one replication slot. An event's ID is its index in commit
-//! order.
+//! Models the simulation's source: a write-ahead log with one replication slot. An event's ID is
+//! its index in commit order.
 //!
-//! A *table read* stands for a backfill. It takes the oldest unconfirmed events out of the log, and gives them new places
-//! at the LSN just below the slot's. A `Position` consists of an LSN and a row count, which is 0 outside a table read.
+//! A *table read* stands for a backfill. It takes the oldest unconfirmed events out of the log, and
+//! gives them new places at the LSN just below the slot's. A `Position` consists of an LSN and a
+//! row count, which is 0 outside a table read.
 //!
-//! While the synchronous standby is missing, the slot streams new commits, but queries do not see them.
+//! While the synchronous standby is missing, the slot streams new commits, but queries do not see
+//! them.
 
 use std::ops::Range;
 
@@ -20,17 +22,20 @@ use crate::store::Log;
 /// The maximum number of changes that the source sends in one batch.
 pub const MAX_BATCH: usize = 4;
 
-/// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only unrelated writes can exceed it,
-/// because the simulated transactions are tiny. Parking writes WAL too, so the relay parks at most one byte for every ten bytes of WAL
-/// that are written during the outage. A tenth of this budget is enough for one event.
+/// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only
+/// unrelated writes can exceed it, because the simulated transactions are tiny. Parking writes WAL
+/// too, so the relay parks at most one byte for every ten bytes of WAL that are written during the
+/// outage. A tenth of this budget is enough for one event.
 pub const WAL_BUDGET: u64 = 10_000;
 
-/// The transaction ID of the rows of a table read. It imitates an ID that was restored from another server: [`Wal::is_visible`] is never
-/// true for it, so a resend that wrongly waited for this transaction would hang.
+/// The transaction ID of the rows of a table read. It imitates an ID that was restored from another
+/// server: [`Wal::is_visible`] is never true for it, so a resend that wrongly waited for this
+/// transaction would hang.
 pub const FOREIGN_XID: u32 = u32::MAX;
 
-/// How far one transaction advances the log. A transaction that starts at LSN `n` commits at `n + 1` and ends at `n + 3`. The slot is
-/// always at such an end, so the LSN just below it, `n + 2`, is free for the rows of a table read.
+/// How far one transaction advances the log. A transaction that starts at LSN `n` commits at `n +
+/// 1` and ends at `n + 3`. The slot is always at such an end, so the LSN just below it, `n + 2`, is
+/// free for the rows of a table read.
 const TRANSACTION_BYTES: u64 = 3;
 
 /// A committed event.
@@ -64,7 +69,8 @@ pub struct Wal {
     pub table_read: Option<Range<usize>>,
     /// How many rows all table reads so far have taken, which is the ordinal of the next such row.
     next_table_read_ordinal: u32,
-    /// The LSN after which queries see no commits, or `None` while the synchronous standby is present.
+    /// The LSN after which queries see no commits, or `None` while the synchronous standby is
+    /// present.
     visible_until: Option<u64>,
     /// The messages that the slot streams, each with the commit LSN of its transaction.
     entries: Vec<(u64, Entry)>,
@@ -133,8 +139,9 @@ impl Wal {
         self.visible_until = None;
     }
 
-    /// Returns the position up to which the standby has every write. Returns `None` while the standby is missing, and during a table
-    /// read, in which the relay does not wait for its writes to reach the standby.
+    /// Returns the position up to which the standby has every write. Returns `None` while the
+    /// standby is missing, and during a table read, in which the relay does not wait for its
+    /// writes to reach the standby.
     pub fn durable_position(&self) -> Option<Position> {
         let is_standby_missing = self.visible_until.is_some();
         if is_standby_missing { None } else { self.barrier() }
@@ -147,7 +154,8 @@ impl Wal {
         }
     }
 
-    /// Returns whether queries see a transaction. In this model, a streamed transaction's ID is the LSN of its commit.
+    /// Returns whether queries see a transaction. In this model, a streamed transaction's ID is the
+    /// LSN of its commit.
     pub fn is_visible(&self, xid: u32) -> bool {
         u64::from(xid) <= self.visible_until.unwrap_or(self.end)
     }
@@ -158,7 +166,8 @@ impl Wal {
         self.events.partition_point(|event| event.place.commit_lsn <= last_commit)
     }
 
-    /// Removes the events `ids` from the stream, so that they are read from the table, and sets the cursor before them.
+    /// Removes the events `ids` from the stream, so that they are read from the table, and sets the
+    /// cursor before them.
     pub fn begin_table_read(&mut self, ids: Range<usize>) {
         let lsn = self.slot.lsn().as_u64() - 1;
         self.slot = Position::new(lsn, self.next_table_read_ordinal.into());
@@ -189,7 +198,8 @@ impl Wal {
 
     /// Returns the number of events before `position`, which is also the ID of the next one.
     pub fn events_before(&self, position: Position) -> usize {
-        // `next_row_place` turns the position's LSN and row count into the place of the first row that can follow it.
+        // `next_row_place` turns the position's LSN and row count into the place of the first row
+        // that can follow it.
         self.events.partition_point(|event| event.place < position.next_row_place())
     }
 
@@ -206,13 +216,15 @@ impl Wal {
     }
 }
 
-// The simulated store of parked events uses this to commit its writes to the same WAL, and to get their barriers.
+// The simulated store of parked events uses this to commit its writes to the same WAL, and to get
+// their barriers.
 impl Log for Wal {
     fn append(&mut self) {
         self.advance();
     }
 
-    /// Returns the position that must be durable before a write to the store counts. A table read waits for no such position.
+    /// Returns the position that must be durable before a write to the store counts. A table read
+    /// waits for no such position.
     fn barrier(&self) -> Option<Position> {
         self.table_read.is_none().then(|| self.end())
     }
@@ -224,8 +236,8 @@ impl Stream {
         *self.positions.last().unwrap()
     }
 
-    /// Returns the next batch: up to `limit` changes, or a keepalive at the end of the log. A table read sends each row as a
-    /// transaction of its own.
+    /// Returns the next batch: up to `limit` changes, or a keepalive at the end of the log. A table
+    /// read sends each row as a transaction of its own.
     pub fn read(&mut self, wal: &Wal, limit: usize) -> Vec<Change> {
         if wal.table_read.is_some() {
             let Event { place, transaction, row, .. } = &wal.events[self.events.end];
@@ -249,8 +261,9 @@ impl Stream {
         for (lsn, entry) in entries {
             let change = match entry {
                 Entry::Begin => {
-                    // `Begin` carries the ordinal of the first event that follows. That is not 0 if a table read has taken the
-                    // transaction's first events out of the stream.
+                    // `Begin` carries the ordinal of the first event that follows. That is not 0 if
+                    // a table read has taken the transaction's first events out
+                    // of the stream.
                     let next_event = wal.events.get(self.events.end);
                     let ordinal = next_event.map_or(0, |event| event.place.ordinal);
                     Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)

@@ -1,8 +1,8 @@
-//! Implements the store of parked events and receipts in memory, for the simulation. [`crate::conformance`] tests it and
-//! the PostgreSQL store against the same expectations.
+//! Implements the store of parked events and receipts in memory, for the simulation.
+//! [`crate::conformance`] tests it and the PostgreSQL store against the same expectations.
 //!
-//! A *queue* is the stored events of one table, sink and ordering key. An event without a key is a queue of its own.
-//! Each row has one of these states:
+//! A *queue* is the stored events of one table, sink and ordering key. An event without a key is a
+//! queue of its own. Each row has one of these states:
 //!
 //! | State | Meaning |
 //! |---|---|
@@ -28,7 +28,8 @@ use pgoutbox::internals::relay::{
 pub trait Log {
     /// Commits a write.
     fn append(&mut self);
-    /// Returns the barrier for a write that has just committed, or `None` if the source uses no barriers.
+    /// Returns the barrier for a write that has just committed, or `None` if the source uses no
+    /// barriers.
     fn barrier(&self) -> Option<Position>;
 }
 
@@ -57,7 +58,8 @@ impl MemoryStore {
         (Lease { epoch: self.epoch, start }, self.content(start, wal.barrier()))
     }
 
-    /// Gives each row the sink, destination and key that the routes of `config` assign. Returns whether any row changed.
+    /// Gives each row the sink, destination and key that the routes of `config` assign. Returns
+    /// whether any row changed.
     pub fn reroute(&mut self, config: &Config) -> bool {
         let mut rerouter = Rerouter::new(config);
         let mut has_changed = false;
@@ -71,8 +73,8 @@ impl MemoryStore {
         has_changed
     }
 
-    /// Removes the rows that a backfill parked from its `cursor` on, because it will read them again. Skipped rows stay.
-    /// All rows of one backfill have the same commit LSN.
+    /// Removes the rows that a backfill parked from its `cursor` on, because it will read them
+    /// again. Skipped rows stay. All rows of one backfill have the same commit LSN.
     pub fn remove_backfilled_from(&mut self, cursor: Place) {
         self.rows.retain(|place, row| {
             let is_read_again = place.commit_lsn == cursor.commit_lsn && *place >= cursor;
@@ -92,14 +94,16 @@ impl MemoryStore {
         lease.epoch == self.epoch
     }
 
-    /// Runs `job` and returns its answer. Only the job that records a rejection has none, because it is best effort.
+    /// Runs `job` and returns its answer. Only the job that records a rejection has none, because
+    /// it is best effort.
     pub fn execute(
         &mut self,
         lease: Lease,
         job: &StoreJob,
         wal: &mut impl Log,
     ) -> Option<StoreAnswer> {
-        // `Record` stores receipts. It is exempt from fencing, because an event's outcome is true whichever relay records it.
+        // `Record` stores receipts. It is exempt from fencing, because an event's outcome is true
+        // whichever relay records it.
         let needs_lease = is_write(job) && !matches!(job, StoreJob::Record(_));
         if needs_lease && !self.is_held_by(lease) {
             if matches!(job, StoreJob::RecordRejection(..)) {
@@ -126,7 +130,8 @@ impl MemoryStore {
                 StoreAnswer::Loaded(Ok(pages.collect()))
             }
             StoreJob::Remove(places, dead) => {
-                // All `places` leave their queues. Those in `dead` were permanently rejected, and the others were delivered.
+                // All `places` leave their queues. Those in `dead` were permanently rejected, and
+                // the others were delivered.
                 for (place, rejection) in dead {
                     self.make_dead_letter(*place, rejection);
                 }
@@ -183,15 +188,16 @@ impl MemoryStore {
         }
     }
 
-    /// Records a rejection in the row at `place`, and returns that row. Returns `None` if no event waits there.
+    /// Records a rejection in the row at `place`, and returns that row. Returns `None` if no event
+    /// waits there.
     fn record_rejection(&mut self, place: Place, rejection: &Refusal) -> Option<&mut ParkedEvent> {
         let row = self.rows.get_mut(&place).filter(|row| is_waiting(row))?;
         row.refusal = Some(rejection.clone());
         Some(row)
     }
 
-    /// Takes a permanently rejected event out of its queue. If it has yet to reach a dead-letter destination, it stays
-    /// parked for that destination, without a key.
+    /// Takes a permanently rejected event out of its queue. If it has yet to reach a dead-letter
+    /// destination, it stays parked for that destination, without a key.
     fn make_dead_letter(&mut self, place: Place, rejection: &Refusal) {
         let Some(row) = self.record_rejection(place, rejection) else { return };
         // `letter` is the message for the dead-letter destination, if one has yet to be delivered.
@@ -215,7 +221,8 @@ impl MemoryStore {
         ParkedPage { first, events, next: rows.next().map(|row| row.place) }
     }
 
-    /// Skips the rows that match `filter`, and returns the places of those that were not skipped before.
+    /// Skips the rows that match `filter`, and returns the places of those that were not skipped
+    /// before.
     fn skip(&mut self, filter: &ParkedFilter) -> Vec<Place> {
         let mut skipped_places = Vec::new();
         for row in self.rows.values_mut() {
@@ -227,8 +234,8 @@ impl MemoryStore {
         skipped_places
     }
 
-    /// Returns dead and skipped rows to the state `Parked`, if `filter` names them by ID. The result is the first place of each queue
-    /// that has a matching row.
+    /// Returns dead and skipped rows to the state `Parked`, if `filter` names them by ID. The
+    /// result is the first place of each queue that has a matching row.
     fn retry(&mut self, filter: &ParkedFilter) -> Vec<Place> {
         for row in
             self.rows.values_mut().filter(|row| !is_waiting(row) && filter.ids.contains(&row.id))
@@ -255,7 +262,8 @@ impl MemoryStore {
         queues
     }
 
-    /// Summarizes the store for a session that reads from `start`: its queues, its totals, and the events it may see again.
+    /// Summarizes the store for a session that reads from `start`: its queues, its totals, and the
+    /// events it may see again.
     fn content(&self, start: Position, barrier: Option<Position>) -> StoreContent {
         let mut content = StoreContent { barrier, ..StoreContent::default() };
         for rows in self.queues(|row| row.state == ParkedState::Parked) {
@@ -297,8 +305,8 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
     ReceiptKey::new(id.to_string().as_bytes(), created_at)
 }
 
-/// Returns whether `job` commits a write. An operator's retry writes only if it names event IDs, because only then does it return dead
-/// or skipped rows to the state `Parked`.
+/// Returns whether `job` commits a write. An operator's retry writes only if it names event IDs,
+/// because only then does it return dead or skipped rows to the state `Parked`.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
         StoreJob::Load(..)
@@ -326,8 +334,8 @@ fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {
     is_same_table && a.sink == b.sink && is_same_key
 }
 
-/// Returns whether `row` matches `filter`. Only `all` and `ids` are implemented. The core passes the other conditions
-/// to the store unread, so simulating them would test nothing.
+/// Returns whether `row` matches `filter`. Only `all` and `ids` are implemented. The core passes
+/// the other conditions to the store unread, so simulating them would test nothing.
 fn matches_filter(filter: &ParkedFilter, row: &ParkedEvent) -> bool {
     filter.all || filter.ids.contains(&row.id)
 }

@@ -1,14 +1,16 @@
-//! Tests that the relay withdraws events from the sink's client when they are parked or skipped while their broker is
-//! unreachable. Otherwise, the client would still send them once the broker returns.
+//! Tests that the relay withdraws events from the sink's client when they are parked or skipped
+//! while their broker is unreachable. Otherwise, the client would still send them once the broker
+//! returns.
 //!
-//! `replay` simulates a list of actions, ends all faults, and panics if a guarantee is violated. `Insert` takes a key, a
-//! topic and the kind of event, and `Wait` takes milliseconds. `Run` lets the source, the sinks and the store work once,
-//! and `Reports` hands the sinks' reports to the core. `Skip(0)` is an operator's skip of the first rejected or
-//! stored event.
+//! `replay` simulates a list of actions, ends all faults, and panics if a guarantee is violated.
+//! `Insert` takes a key, a topic and the kind of event, and `Wait` takes milliseconds. `Run` lets
+//! the source, the sinks and the store work once, and `Reports` hands the sinks' reports to the
+//! core. `Skip(0)` is an operator's skip of the first rejected or stored event.
 //!
-//! `Refresh` makes the relay reread the store, and `Takeover` freezes it while another process takes over. The setting
-//! `SmallWindow` limits the window to four events, and `Refused` sets the routes' policy for rejected events.
-//! `RunSource` and `RunStore` let only that component work, and `ExpectInFlight` asserts how many messages the client has.
+//! `Refresh` makes the relay reread the store, and `Takeover` freezes it while another process
+//! takes over. The setting `SmallWindow` limits the window to four events, and `Refused` sets the
+//! routes' policy for rejected events. `RunSource` and `RunStore` let only that component work, and
+//! `ExpectInFlight` asserts how many messages the client has.
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 
@@ -27,11 +29,13 @@ const PARK_WHILE_KAFKA_IS_DOWN: &[Action] = &[
 
 #[test]
 fn a_client_that_keeps_withdrawn_events_is_caught() {
-    // `LeakyClient` sends withdrawn events anyway. That duplicates a parked event, or delivers a skipped one.
+    // `LeakyClient` sends withdrawn events anyway. That duplicates a parked event, or delivers a
+    // skipped one.
     for (suffix, violated_check) in
         [(&[][..], Check::Duplicate), (&[Skip(0), RunStore][..], Check::Skip)]
     {
-        // The checks tolerate duplicates of events in flight at a takeover, but an earlier takeover must not hide the bug.
+        // The checks tolerate duplicates of events in flight at a takeover, but an earlier takeover
+        // must not hide the bug.
         for prefix in [&[][..], &[Takeover]] {
             let actions = [prefix, PARK_WHILE_KAFKA_IS_DOWN, suffix].concat();
             // The same actions pass with a correct client.

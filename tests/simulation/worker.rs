@@ -1,4 +1,5 @@
-//! Models the task that runs a simulated session's store jobs in order. An [`Execution`] says how the next job goes:
+//! Models the task that runs a simulated session's store jobs in order. An [`Execution`] says how
+//! the next job goes:
 //!
 //! | Execution | Effect |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | `Partial` | Reading parked events returns only one. Parking omits oversized events, as if their outbox rows were deleted |
 //! | `OmitsFirst` | Parking leaves out its first event |
 //!
-//! The `World` is the simulation's shared state: the store, the `facts` that the checks know about each event, and the
-//! `coverage`, which counts the situations that were `Reached`.
+//! The `World` is the simulation's shared state: the store, the `facts` that the checks know about
+//! each event, and the `coverage`, which counts the situations that were `Reached`.
 
 use std::collections::VecDeque;
 
@@ -29,8 +30,8 @@ pub struct Worker {
     pub jobs: VecDeque<StoreJob>,
     /// The answers that the core has not taken yet.
     pub answers: VecDeque<StoreAnswer>,
-    /// Whether the first job is being retried, because it may have been applied or must not be lost. The retry always
-    /// succeeds.
+    /// Whether the first job is being retried, because it may have been applied or must not be
+    /// lost. The retry always succeeds.
     is_retrying: bool,
 }
 
@@ -39,13 +40,15 @@ impl Worker {
         Self { lease, jobs: VecDeque::new(), answers: VecDeque::new(), is_retrying: false }
     }
 
-    /// Runs the oldest job, if there is one. Then it queues the answer, or puts the job back for a retry.
+    /// Runs the oldest job, if there is one. Then it queues the answer, or puts the job back for a
+    /// retry.
     pub fn execute(&mut self, execution: Execution, world: &mut World<'_>) {
         let Some(mut job) = self.jobs.pop_front() else { return };
         let execution = if self.is_retrying { Execution::Complete } else { execution };
         self.is_retrying = false;
 
-        // Reduce the job to the part that succeeds, and collect the places of the events that will not be stored.
+        // Reduce the job to the part that succeeds, and collect the places of the events that will
+        // not be stored.
         let mut missing_places = Vec::new();
         match (execution, &mut job) {
             // A load names the first event of each key to read, and limits the number of events.
@@ -82,8 +85,9 @@ impl Worker {
             execution == Execution::Uncertain && is_write(&job),
         );
 
-        // When an operator skips events, the answer warns if a broker may already have them. Here the skip succeeds but its answer is lost.
-        // Without that warning, the operator may later retry the skipped events, so the checks must tolerate duplicates of them.
+        // When an operator skips events, the answer warns if a broker may already have them. Here
+        // the skip succeeds but its answer is lost. Without that warning, the operator may
+        // later retry the skipped events, so the checks must tolerate duplicates of them.
         if let (Execution::Uncertain, StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {
@@ -101,7 +105,8 @@ impl Worker {
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
             (_, StoreJob::Load(..)) => Some(StoreAnswer::Loaded(Err(failure()))),
             (_, StoreJob::ApplyRequest(_)) => Some(StoreAnswer::RequestApplied(Err(failure()))),
-            // Parking with an unknown outcome is retried, and so is any unsuccessful removal or write of receipts (`Record`).
+            // Parking with an unknown outcome is retried, and so is any unsuccessful removal or
+            // write of receipts (`Record`).
             (_, StoreJob::Park(_) | StoreJob::Remove(..) | StoreJob::Record(_)) => {
                 self.is_retrying = true;
                 self.jobs.push_front(job);
@@ -114,7 +119,8 @@ impl Worker {
     }
 }
 
-/// Returns whether parking `event` must read its outbox row, because a value was too large to be kept in memory.
+/// Returns whether parking `event` must read its outbox row, because a value was too large to be
+/// kept in memory.
 fn needs_outbox_row(event: &ParkedEvent) -> bool {
     event.state == ParkedState::Parked
         && event.event.tuple.values().any(|value| matches!(value, Value::Omitted(_)))

@@ -1,7 +1,9 @@
-//! Runs one simulation. [`World`] has the state that outlives a relay process, and restarts processes and sessions.
+//! Runs one simulation. [`World`] has the state that outlives a relay process, and restarts
+//! processes and sessions.
 //!
-//! Tests call [`run`] with a *history*: the settings and the list of actions to simulate. The *drain* follows the last
-//! action: all faults end, and the relay must settle every event. The same history always has the same result.
+//! Tests call [`run`] with a *history*: the settings and the list of actions to simulate. The
+//! *drain* follows the last action: all faults end, and the relay must settle every event. The same
+//! history always has the same result.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -30,9 +32,9 @@ use crate::sinks::{Conditions, Message, SharedClient};
 use crate::source::Wal;
 use crate::store::MemoryStore;
 
-/// The actions that the drain repeats until nothing is left to do. `Heal` ends all faults, and `Run` lets the source, the
-/// sinks and the store answer. The wait, in milliseconds, is the longest backoff. Finally, an operator skips the events that can
-/// never be delivered.
+/// The actions that the drain repeats until nothing is left to do. `Heal` ends all faults, and
+/// `Run` lets the source, the sinks and the store answer. The wait, in milliseconds, is the longest
+/// backoff. Finally, an operator skips the events that can never be delivered.
 const DRAIN_ROUND: [Action; 7] = [
     Action::Heal,
     Action::Run,
@@ -42,14 +44,16 @@ const DRAIN_ROUND: [Action; 7] = [
     Action::Run,
     Action::SkipUndeliverable,
 ];
-/// The limit on the rounds of a drain. It is high because, if the history sets `max_rate`, each round may deliver only one event.
+/// The limit on the rounds of a drain. It is high because, if the history sets `max_rate`, each
+/// round may deliver only one event.
 const MAX_DRAIN_ROUNDS: usize = 500;
 
 /// The simulated clock, database and brokers, and what the checks have recorded about them.
 pub struct World<'h> {
     pub config: Rc<Config>,
     pub now: Now,
-    /// The simulated source. Its `slot` is the confirmed position, and its `table_read` is an unfinished backfill.
+    /// The simulated source. Its `slot` is the confirmed position, and its `table_read` is an
+    /// unfinished backfill.
     pub wal: Wal,
     pub store: MemoryStore,
     /// The state of the resend job, as the database would store it.
@@ -72,7 +76,8 @@ pub struct World<'h> {
     pub facts: Vec<EventFacts>,
     /// The number of events that precede the confirmed position.
     pub confirmed_events: usize,
-    /// The number of relay processes that were frozen by a takeover, and will resume when their successor exits.
+    /// The number of relay processes that were frozen by a takeover, and will resume when their
+    /// successor exits.
     pub frozen_processes: usize,
     /// The noteworthy situations that this simulation has reached.
     pub coverage: Coverage,
@@ -88,7 +93,8 @@ pub struct World<'h> {
 #[derive(Debug)]
 pub struct Summary {
     pub coverage: Coverage,
-    /// A hash of the core's effects and the brokers' messages, which shows whether two runs behaved identically.
+    /// A hash of the core's effects and the brokers' messages, which shows whether two runs
+    /// behaved identically.
     pub trace: u64,
 }
 
@@ -107,8 +113,9 @@ pub fn run_verbose(history: &History) -> Checked<Summary> {
 fn simulate(history: &History, prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
-        // A simulated backfill places its events at the LSN just below the slot's, so the slot must not start at 0. `advance` appends an
-        // empty transaction, and returns the position after it.
+        // A simulated backfill places its events at the LSN just below the slot's, so the slot must
+        // not start at 0. `advance` appends an empty transaction, and returns the position
+        // after it.
         world.wal.slot = world.wal.advance();
         // Start a new relay process whenever one stops or crashes.
         while world.run_process()? != Exit::Drained {}
@@ -139,7 +146,8 @@ impl<'h> World<'h> {
                         _ => None,
                     },
                 ),
-                // A *leaky* Kafka client reports messages as purged from its queue, and sends them anyway.
+                // A *leaky* Kafka client reports messages as purged from its queue, and sends them
+                // anyway.
                 sends_withdrawn_messages: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },
@@ -158,7 +166,8 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Starts a relay process and runs its sessions as the supervisor would, until it exits or the drain is complete.
+    /// Starts a relay process and runs its sessions as the supervisor would, until it exits or the
+    /// drain is complete.
     pub fn run_process(&mut self) -> Checked<Exit> {
         let journal = Journal::default();
         let metrics = METRICS.with(Arc::clone);
@@ -170,7 +179,8 @@ impl<'h> World<'h> {
             let sink: Sink = Box::new(client.clone());
             let SharedClient(client_state) = client;
             let mailbox = client_state.lock().mailbox.clone();
-            // Only Kafka's client has this kind of lane limit, and only its sink uses adaptive batching.
+            // Only Kafka's client has this kind of lane limit, and only its sink uses adaptive
+            // batching.
             let is_kafka = sink.lane_limit() == LaneLimit::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
@@ -184,7 +194,8 @@ impl<'h> World<'h> {
             }
         }
 
-        // With a simulated schema registry, the routes validate payloads against the versions that this process has loaded.
+        // With a simulated schema registry, the routes validate payloads against the versions that
+        // this process has loaded.
         let mut schema = LoadedSchema::new(self.now.instant);
         let config = match self.has_setting(Setting::Registry) {
             true => schema.attach(&self.config).into(),
@@ -196,8 +207,10 @@ impl<'h> World<'h> {
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
-            // A commit that waits for a synchronous standby is already streamed, but is still invisible to queries. A resend waits for such
-            // a commit only if its own session has streamed it. The model therefore makes the commits of earlier sessions visible here.
+            // A commit that waits for a synchronous standby is already streamed, but is still
+            // invisible to queries. A resend waits for such a commit only if its own
+            // session has streamed it. The model therefore makes the commits of earlier sessions
+            // visible here.
             self.wal.reveal_commits();
             self.prepare_store();
             self.message_count_at_session_start = self.messages.len();
@@ -211,7 +224,8 @@ impl<'h> World<'h> {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
-                    // New Kafka partitions move keys to other lanes, so they take effect only here, between two sessions.
+                    // New Kafka partitions move keys to other lanes, so they take effect only here,
+                    // between two sessions.
                     pipeline.dispatch.apply_new_lanes();
                     self.wal.slot
                 }
@@ -229,14 +243,15 @@ impl<'h> World<'h> {
         self.routing.apply(edit);
         self.resend_facts.was_reconfigured = true;
         self.config = fixtures::config_with_routing(&self.history.settings, self.routing);
-        // Any event, however old, may have lost its route, so the checks update their facts about all events.
+        // Any event, however old, may have lost its route, so the checks update their facts about
+        // all events.
         let first_event_id = 0;
         self.observe_routes(first_event_id);
         self.resolve_columns(first_event_id);
     }
 
-    /// Gives the migrated rows from the ID `first` on their shape under the current configuration, in the WAL and in the store.
-    /// The real backend does that whenever it decodes a row.
+    /// Gives the migrated rows from the ID `first` on their shape under the current configuration,
+    /// in the WAL and in the store. The real backend does that whenever it decodes a row.
     pub fn resolve_columns(&mut self, first: usize) {
         for event in self.wal.events[first..].iter_mut().filter(|it| it.kind == Kind::Migrated) {
             event.row.shape = if self.routing.has_column_hold(event) {
@@ -250,8 +265,9 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Starts a backfill of up to `limit` unconfirmed events, unless one is in progress. A backfill gives its events new
-    /// places, so it ends before the first event in the store, whose place must not change.
+    /// Starts a backfill of up to `limit` unconfirmed events, unless one is in progress. A backfill
+    /// gives its events new places, so it ends before the first event in the store, whose place
+    /// must not change.
     pub fn begin_table_read(&mut self, limit: usize) {
         let first_id = self.wal.events_before(self.wal.slot);
         let events = self.wal.events[first_id..].iter().take(limit);
@@ -264,11 +280,12 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Does what the backend does before a session: removes the parked events that a backfill will read again, and applies
-    /// the current routes to the others.
+    /// Does what the backend does before a session: removes the parked events that a backfill will
+    /// read again, and applies the current routes to the others.
     fn prepare_store(&mut self) {
         if self.wal.table_read.is_some() {
-            // The backfill resumes at `wal.slot`, and `next_row_place` is the place that it will give to its next row.
+            // The backfill resumes at `wal.slot`, and `next_row_place` is the place that it will
+            // give to its next row.
             self.store.remove_backfilled_from(self.wal.slot.next_row_place());
             self.confirmed_events = self.wal.events_before(self.wal.slot);
             // Update `facts`, so that the checks no longer consider the removed events parked.
@@ -287,7 +304,8 @@ impl<'h> World<'h> {
         self.actions_taken > self.history.actions.len()
     }
 
-    /// Returns the next action of the history, and then those of the drain. Returns `None` if the drain takes too long.
+    /// Returns the next action of the history, and then those of the drain. Returns `None` if the
+    /// drain takes too long.
     pub fn next_action(&mut self) -> Option<Action> {
         let history_length = self.history.actions.len();
         let action = if self.actions_taken < history_length {

@@ -1,16 +1,21 @@
-//! Measures how fast each *contender*, a program in `make compare`, delivers a backlog of committed rows. The time runs
-//! from the first tenth of the records to the last, so that startup does not count.
+//! Measures how fast each *contender*, a program in `make compare`, delivers a backlog of committed
+//! rows. The time runs from the first tenth of the records to the last, so that startup does not
+//! count.
 //!
-//! The contenders are variants of pgoutbox and Debezium, `pg_recvlogical`, a handwritten `PollingLoop` that selects, sends and
-//! marks rows, and `BareProducers`, which are Kafka producers without a database. A *job* has the slot and the topics of one run.
+//! The contenders are variants of pgoutbox and Debezium, `pg_recvlogical`, a handwritten
+//! `PollingLoop` that selects, sends and marks rows, and `BareProducers`, which are Kafka producers
+//! without a database. A *job* has the slot and the topics of one run.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number of
-//!   runs.
-//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
-//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
-//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - `Fixture` has the servers that all contenders share. Its field `bench` also has the number of
+//!   rows in a backlog, and the number of runs.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is
+//!   before those rows.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish`
+//!   returns their CPU seconds.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns
+//!   that moment.
 
 use std::time::Duration;
 
@@ -26,9 +31,9 @@ use crate::report::Report;
 use crate::run::{unique_name, wait_for_metric};
 use crate::usage::{self, CpuMeter};
 
-/// The SQL for a payload of 4,000 hexadecimal digits, which PostgreSQL stores out of line. The digits are cut from a fixed
-/// text of 32,000. The prime 7919 scatters the start for row `n` over the first 28,000 positions, so that the payloads
-/// differ.
+/// The SQL for a payload of 4,000 hexadecimal digits, which PostgreSQL stores out of line. The
+/// digits are cut from a fixed text of 32,000. The prime 7919 scatters the start for row `n` over
+/// the first 28,000 positions, so that the payloads differ.
 const LARGE_PAYLOAD: &str = "jsonb_build_object('n', n, 'text', substr(
     (SELECT string_agg(md5(g::text), '') FROM generate_series(1, 1000) AS g), 1 + n * 7919 % 28000, 4000))";
 
@@ -38,7 +43,8 @@ struct Scenario {
     rows_per_transaction: u32,
     has_large_payload: bool,
     broker: KafkaSetup,
-    /// The round-trip time that a proxy adds to the database connection, or `None` for a direct connection.
+    /// The round-trip time that a proxy adds to the database connection, or `None` for a direct
+    /// connection.
     database_latency: Option<Duration>,
 }
 
@@ -108,16 +114,19 @@ impl Scenario {
     fn includes(&self, contender: Contender) -> bool {
         match contender {
             Contender::Pgoutbox | Contender::OldBuild => true,
-            // This is pgoutbox with `large_transactions: stream`, which has no effect on transactions as small as these.
+            // This is pgoutbox with `large_transactions: stream`, which has no effect on
+            // transactions as small as these.
             Contender::StreamsLargeTransactions => false,
             // Only pgoutbox is measured with a distant database.
             _ if self.database_latency.is_some() => false,
-            // `link` is set if a proxy delays the broker. Such a scenario is skipped for a contender that does not use the broker.
+            // `link` is set if a proxy delays the broker. Such a scenario is skipped for a
+            // contender that does not use the broker.
             _ => contender.sends_to_kafka() || self.broker.link.is_none(),
         }
     }
 
-    /// Repeats the scenario until two consecutive runs are stable, so that the JVMs of Kafka and Kafka Connect are warm.
+    /// Repeats the scenario until two consecutive runs are stable, so that the JVMs of Kafka and
+    /// Kafka Connect are warm.
     async fn warm_up(&self, fixture: &Fixture, workload: &Workload, contender: Contender) {
         let mut best = 0.0_f64;
         let mut stable_runs = 0;
@@ -132,8 +141,9 @@ impl Scenario {
     }
 
     fn backlog_rows(&self, fixture: &Fixture) -> u64 {
-        // With many partitions, pgoutbox's producer pool needs about `bench.rows` events to reach its size. Such a scenario gets
-        // twice as many rows, so that it does not measure only the growth.
+        // With many partitions, pgoutbox's producer pool needs about `bench.rows` events to reach
+        // its size. Such a scenario gets twice as many rows, so that it does not measure
+        // only the growth.
         let factor = if self.broker.partitions > LOCAL_KAFKA.partitions { 2 } else { 1 };
         // Large payloads get a fifth of the rows.
         let divisor = if self.has_large_payload { 5 } else { 1 };
@@ -177,7 +187,8 @@ impl Scenario {
         let mut rows = self.backlog_rows(fixture);
         if contender == Contender::Recvlogical {
             let run = drain::run_recvlogical(&fixture.bench, workload, Socket::Tcp).await;
-            // `run_recvlogical` computes its rate from `bench.rows`, but this backlog may have another size. Recover the duration.
+            // `run_recvlogical` computes its rate from `bench.rows`, but this backlog may have
+            // another size. Recover the duration.
             let seconds = fixture.bench.rows as f64 / run.rows_per_second;
             let cpu = CpuSeconds {
                 contender: run.reader_cpu_seconds,
@@ -188,7 +199,8 @@ impl Scenario {
             return to_measurements(rows, seconds, cpu, peak_bytes);
         }
 
-        // The polling loop marks its rows, so it needs a new table. It is slow, and gets a fiftieth of the rows, in whole thousands.
+        // The polling loop marks its rows, so it needs a new table. It is slow, and gets a fiftieth
+        // of the rows, in whole thousands.
         if contender == Contender::PollingLoop {
             table = unique_name();
             let thousands = (rows / 50 / 1000).max(1);
@@ -208,8 +220,8 @@ impl Scenario {
 
         let server = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));
         let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
-        // Debezium's Kafka Connect worker serves many runs, so the CPU time and peak memory of earlier runs must be excluded. Every
-        // other contender starts a new process.
+        // Debezium's Kafka Connect worker serves many runs, so the CPU time and peak memory of
+        // earlier runs must be excluded. Every other contender starts a new process.
         let earlier_cpu_seconds = match contender {
             Contender::Debezium(tuning) => {
                 usage::reset_peak_memory_and_read_cpu(fixture.worker(tuning).pid())
@@ -256,7 +268,8 @@ impl Scenario {
     }
 }
 
-/// The CPU time of one run. PostgreSQL's and the broker's are `None` if the contender does not use them.
+/// The CPU time of one run. PostgreSQL's and the broker's are `None` if the contender does not use
+/// them.
 struct CpuSeconds {
     contender: f64,
     server: Option<f64>,

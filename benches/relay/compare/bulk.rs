@@ -1,13 +1,15 @@
-//! Measures how much one large transaction delays live events, for each *contender*, a program in `make compare`. A run
-//! takes about a minute, so it is not repeated.
+//! Measures how much one large transaction delays live events, for each *contender*, a program in
+//! `make compare`. A run takes about a minute, so it is not repeated.
 //!
 //! It uses these shared helpers:
 //!
-//! - `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number of
-//!   runs.
-//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
+//! - `Fixture` has the servers that all contenders share. Its field `bench` also has the number of
+//!   rows in a backlog, and the number of runs.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish`
+//!   returns their CPU seconds.
 //! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
-//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number
+//!   `n`.
 
 use std::cell::Cell;
 
@@ -28,8 +30,8 @@ const LIVE_EVENTS_PER_TRANSACTION: u64 = 1;
 
 pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
     let rows = env_number("BENCH_BULK_ROWS", 5_000_000);
-    // The large transaction first updates `unrelated_rows` rows of a table that is not an outbox, and then inserts `events`
-    // events.
+    // The large transaction first updates `unrelated_rows` rows of a table that is not an outbox,
+    // and then inserts `events` events.
     for (name, title, (unrelated_rows, events)) in [
         ("bulk/unrelated", "Bulk job", (rows, 0)),
         ("bulk/last", "Bulk job that ends with an event", (rows, 1)),
@@ -41,7 +43,8 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
         let takes_part = |contender: &Contender| match contender {
             // `StreamsLargeTransactions` is pgoutbox with `large_transactions: stream`.
             Contender::Pgoutbox | Contender::StreamsLargeTransactions => true,
-            // Debezium is measured only with its tuned settings, and only if the large transaction has no events.
+            // Debezium is measured only with its tuned settings, and only if the large transaction
+            // has no events.
             Contender::Debezium(Tuning::Tuned) => events == 0,
             _ => false,
         };
@@ -52,7 +55,8 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
     }
 }
 
-/// Commits the large transaction during live traffic. Returns the name, column title and value of each measurement.
+/// Commits the large transaction during live traffic. Returns the name, column title and value of
+/// each measurement.
 async fn run(
     fixture: &Fixture,
     contender: Contender,
@@ -64,7 +68,8 @@ async fn run(
     sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {unrelated_rows}) AS n")).await;
     // The job names the empty table, the slot and the topic that the contender uses.
     let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
-    // This child process reads the topic from its beginning, and measures the latency of each live event.
+    // This child process reads the topic from its beginning, and measures the latency of each live
+    // event.
     let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic(), &job.partitions.to_string(), "beginning"],
@@ -102,8 +107,8 @@ async fn run(
         has_committed.set(true);
     };
     let live = async {
-        // Keep writing until a whole period of two seconds has followed the commit, so that some events wait behind the
-        // transaction.
+        // Keep writing until a whole period of two seconds has followed the commit, so that some
+        // events wait behind the transaction.
         loop {
             let is_last = has_committed.get();
             written += write_for_seconds(2).await;

@@ -1,8 +1,8 @@
-//! Defines the *contenders*, which are the programs that `make compare` measures, and starts and stops them for its
-//! scenarios. A [`Job`] names the table, slot and topics of one run.
+//! Defines the *contenders*, which are the programs that `make compare` measures, and starts and
+//! stops them for its scenarios. A [`Job`] names the table, slot and topics of one run.
 //!
-//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number
-//! of runs.
+//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of
+//! rows in a backlog, and the number of runs.
 
 use serde_json::json;
 
@@ -32,7 +32,8 @@ pub(super) enum Contender {
     NoBroker,
     /// `pg_recvlogical`, which discards what it reads.
     Recvlogical,
-    /// This many librdkafka producers that generate their events, which shows how much the Kafka client can deliver.
+    /// This many librdkafka producers that generate their events, which shows how much the Kafka
+    /// client can deliver.
     BareProducers(usize),
 }
 
@@ -62,7 +63,8 @@ pub(super) enum Running<'a> {
 }
 
 impl Contender {
-    /// Returns the contenders that `BENCH_CONTENDERS` names, by default all. The old build also needs `BENCH_OLD`.
+    /// Returns the contenders that `BENCH_CONTENDERS` names, by default all. The old build also
+    /// needs `BENCH_OLD`.
     pub(super) fn selected() -> impl Iterator<Item = Self> {
         let names = std::env::var("BENCH_CONTENDERS").ok();
         let chosen = ALL.into_iter().filter(move |(contender, name, _)| {
@@ -73,8 +75,9 @@ impl Contender {
         chosen.map(|(contender, ..)| contender)
     }
 
-    /// Returns the selected contenders in their order for repetition number `round`. Each round starts with a different
-    /// contender, because a contender's results depend on whether it runs early or late in a round.
+    /// Returns the selected contenders in their order for repetition number `round`. Each round
+    /// starts with a different contender, because a contender's results depend on whether it
+    /// runs early or late in a round.
     pub(super) fn ordered_for_round(round: usize) -> impl Iterator<Item = Self> {
         let mut order: Vec<_> = Self::selected().collect();
         let first = round % order.len();
@@ -86,7 +89,8 @@ impl Contender {
         !matches!(self, Self::NoBroker | Self::Recvlogical)
     }
 
-    /// Returns whether the contender takes part in the scenarios with a constant rate, and in those with a crash.
+    /// Returns whether the contender takes part in the scenarios with a constant rate, and in those
+    /// with a crash.
     pub(super) fn runs_with_live_traffic(self) -> bool {
         self.sends_to_kafka() && !matches!(self, Self::SmallWindow | Self::StreamsLargeTransactions)
     }
@@ -109,10 +113,12 @@ impl Contender {
         ALL.iter().find(|(it, ..)| *it == self).map(|(_, name, title)| (*name, *title)).unwrap()
     }
 
-    /// Returns a substring of the command lines of the PostgreSQL processes that serve this contender.
+    /// Returns a substring of the command lines of the PostgreSQL processes that serve this
+    /// contender.
     pub(super) fn server_process_pattern(self, fixture: &Fixture) -> String {
-        // A backend's process title is `postgres: [walsender] ROLE DATABASE`. The polling loop logs in with a role that is named
-        // after the database, and the other contenders log in as `postgres`.
+        // A backend's process title is `postgres: [walsender] ROLE DATABASE`. The polling loop logs
+        // in with a role that is named after the database, and the other contenders log in
+        // as `postgres`.
         let database = fixture.bench.database.name();
         match self {
             Self::PollingLoop => format!("postgres: {database} {database}"),
@@ -120,7 +126,8 @@ impl Contender {
         }
     }
 
-    /// Runs `pgoutbox init` if the contender is a variant of pgoutbox. The others need no preparation.
+    /// Runs `pgoutbox init` if the contender is a variant of pgoutbox. The others need no
+    /// preparation.
     pub(super) fn prepare(self, fixture: &Fixture, job: &Job) {
         if matches!(
             self,
@@ -137,7 +144,8 @@ impl Contender {
         }
     }
 
-    /// Starts the contender on `job`. Panics for `pg_recvlogical`, which the backlog scenarios run to completion themselves.
+    /// Starts the contender on `job`. Panics for `pg_recvlogical`, which the backlog scenarios run
+    /// to completion themselves.
     pub(super) async fn start<'a>(self, fixture: &'a Fixture, job: &Job) -> Running<'a> {
         match self {
             Self::Debezium(tuning) => {
@@ -159,7 +167,8 @@ impl Contender {
         }
     }
 
-    /// Returns the settings of this variant of pgoutbox. Its records have the same headers as Debezium's.
+    /// Returns the settings of this variant of pgoutbox. Its records have the same headers as
+    /// Debezium's.
     fn settings(self, fixture: &Fixture, job: &Job) -> Settings {
         let sink = match self {
             Self::NoBroker => json!({"null": {}}),

@@ -1,11 +1,12 @@
-//! Measures the time from a process's start to its first delivery, and the duplicates after `kill -9`, for each
-//! *contender*, a program in `make compare`. A [`Job`] names the table, slot and topic of one run.
+//! Measures the time from a process's start to its first delivery, and the duplicates after `kill
+//! -9`, for each *contender*, a program in `make compare`. A [`Job`] names the table, slot and
+//! topic of one run.
 //!
-//! A scenario is given by its name and title, and a measurement by its name, column title and value. The contender
-//! `OldBuild` is the pgoutbox binary that `BENCH_OLD` names.
+//! A scenario is given by its name and title, and a measurement by its name, column title and
+//! value. The contender `OldBuild` is the pgoutbox binary that `BENCH_OLD` names.
 //!
-//! `Fixture` has the shared servers. `create_live_job` returns a job with an empty table, and `run_inserts_at_rate` returns the
-//! number of events that it has written.
+//! `Fixture` has the shared servers. `create_live_job` returns a job with an empty table, and
+//! `run_inserts_at_rate` returns the number of events that it has written.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -27,7 +28,8 @@ use crate::steady::run_inserts_at_rate;
 const LOAD_SECONDS: u64 = 7;
 const KILL_AFTER: Duration = Duration::from_millis(6500);
 
-/// A contender in a process that can be killed. Debezium gets its own Kafka Connect worker instead of the shared one.
+/// A contender in a process that can be killed. Debezium gets its own Kafka Connect worker instead
+/// of the shared one.
 enum Process<'a> {
     Worker(Box<Debezium>),
     Other(Running<'a>),
@@ -67,9 +69,10 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
     }
 }
 
-/// Returns the SQL that inserts `rows` events with random keys. Each payload contains the event's ID, so that
-/// [`count_duplicates`] can tell events apart. It cannot use the ID header, because the contender that is a handwritten
-/// polling loop sends none. Nor can it use the key and the timestamp, which two events can share.
+/// Returns the SQL that inserts `rows` events with random keys. Each payload contains the event's
+/// ID, so that [`count_duplicates`] can tell events apart. It cannot use the ID header, because the
+/// contender that is a handwritten polling loop sends none. Nor can it use the key and the
+/// timestamp, which two events can share.
 fn insert_sql(table: &str, rows: u64) -> String {
     format!(
         "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD_SQL} || jsonb_build_object('id', id)
@@ -77,7 +80,8 @@ fn insert_sql(table: &str, rows: u64) -> String {
     )
 }
 
-/// Kills the relay 20 times under load, each 0.2 to 1.5 s after its start, and counts the duplicates.
+/// Kills the relay 20 times under load, each 0.2 to 1.5 s after its start, and counts the
+/// duplicates.
 async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measurements {
     let kills = async {
         let kill_count = 20;
@@ -87,7 +91,8 @@ async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measu
             let Running::Relay(mut relay) = contender.start(fixture, job).await else {
                 unreachable!()
             };
-            // The lifetimes are evenly spaced. Since 7 and 20 are coprime, this visits each of them once, in a shuffled order.
+            // The lifetimes are evenly spaced. Since 7 and 20 are coprime, this visits each of them
+            // once, in a shuffled order.
             let lifetime_rank = kill * 7 % kill_count;
             let extra_ms =
                 lifetime_rank * (longest_lifetime_ms - shortest_lifetime_ms) / (kill_count - 1);
@@ -115,7 +120,8 @@ async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measu
     vec![("duplicates", "Duplicates of 54,000 events", Some(duplicates as f64))]
 }
 
-/// Times the contender's start with one waiting event, kills it under load, restarts it, and counts the duplicates.
+/// Times the contender's start with one waiting event, kills it under load, restarts it, and counts
+/// the duplicates.
 async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job) -> Measurements {
     let bench = &fixture.bench;
     let table = &job.table;
@@ -175,8 +181,8 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
     ]
 }
 
-/// Reads the job's topic until it has seen `events` distinct payloads, and returns the number of surplus records.
-/// Panics if an event is lost.
+/// Reads the job's topic until it has seen `events` distinct payloads, and returns the number of
+/// surplus records. Panics if an event is lost.
 fn count_duplicates(fixture: &Fixture, job: &Job, events: u64) -> u64 {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", fixture.bench.kafka.brokers()).set("group.id", "compare");

@@ -1,5 +1,5 @@
-//! Configures Debezium's Kafka Connect worker and its connector for `make compare`. A [`Job`] names the table, slot and
-//! topics of one run.
+//! Configures Debezium's Kafka Connect worker and its connector for `make compare`. A [`Job`] names
+//! the table, slot and topics of one run.
 //!
 //! `Bench` has the PostgreSQL server and the Kafka broker that all compared programs use.
 
@@ -17,7 +17,8 @@ pub(super) enum Tuning {
 }
 
 impl Tuning {
-    /// Starts a Kafka Connect worker with these connectors. The default JVM options are those of `connect-standalone.sh`.
+    /// Starts a Kafka Connect worker with these connectors. The default JVM options are those of
+    /// `connect-standalone.sh`.
     pub(super) async fn start_worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
         let (jvm_options, offset_flush_interval_ms): (&[&str], _) = match self {
             Self::Default => {
@@ -34,7 +35,8 @@ impl Tuning {
         .await
     }
 
-    /// Returns the configuration of a connector that is named after the job's slot, and sends the same records as pgoutbox.
+    /// Returns the configuration of a connector that is named after the job's slot, and sends the
+    /// same records as pgoutbox.
     pub(super) fn connector_config(self, bench: &Bench, job: &Job) -> Value {
         let database: tokio_postgres::Config = bench.database.admin_url().parse().unwrap();
         let mut connector = json!({
@@ -68,7 +70,8 @@ impl Tuning {
             connector["max.queue.size"] = json!("65536");
             connector["poll.interval.ms"] = json!("10");
             connector["producer.override.compression.type"] = json!("lz4");
-            // Longer lingering forms larger batches, which pays off if all rows were written before the run.
+            // Longer lingering forms larger batches, which pays off if all rows were written before
+            // the run.
             connector["producer.override.linger.ms"] =
                 json!(if job.is_backlog { "10" } else { "1" });
         }

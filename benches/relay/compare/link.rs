@@ -1,5 +1,6 @@
-//! Implements a TCP proxy that makes a local Kafka broker behave like a distant, replicated or slow one, for the
-//! benchmarks `compare/…` and `distant/…`. It delays requests and responses, and never reorders them.
+//! Implements a TCP proxy that makes a local Kafka broker behave like a distant, replicated or slow
+//! one, for the benchmarks `compare/…` and `distant/…`. It delays requests and responses, and never
+//! reorders them.
 
 use std::time::Duration;
 
@@ -19,10 +20,11 @@ const PRODUCE_API_KEY: [u8; 2] = [0, 0];
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     round_trip: Duration,
-    /// How long each Produce request waits for the replicas. These waits add up, because a broker serves one request of a
-    /// connection at a time.
+    /// How long each Produce request waits for the replicas. These waits add up, because a broker
+    /// serves one request of a connection at a time.
     replication: Duration,
-    /// A broker that writes to object storage takes this long for each request, but serves them concurrently.
+    /// A broker that writes to object storage takes this long for each request, but serves them
+    /// concurrently.
     concurrent_write: Duration,
 }
 
@@ -44,7 +46,8 @@ impl Link {
     }
 }
 
-/// Starts forwarding the local `port` to the local port `target`. The returned sender sets the delays of new connections.
+/// Starts forwarding the local `port` to the local port `target`. The returned sender sets the
+/// delays of new connections.
 pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let (sender, current) = watch::channel(Link::default());
@@ -65,7 +68,8 @@ pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
     sender
 }
 
-/// Forwards each whole request after its delay, until the connection closes. It keeps reading while earlier requests wait.
+/// Forwards each whole request after its delay, until the connection closes. It keeps reading while
+/// earlier requests wait.
 async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
@@ -78,8 +82,9 @@ async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Lin
 
             let arrival = Instant::now() + link.round_trip / 2;
             let api_key = &request[LENGTH_BYTES..LENGTH_BYTES + PRODUCE_API_KEY.len()];
-            // `due` still holds the time at which the previous request is forwarded, and `max` keeps this request behind it. A
-            // concurrent write counts from the request's own arrival, so those delays overlap. The wait for the replicas begins only
+            // `due` still holds the time at which the previous request is forwarded, and `max`
+            // keeps this request behind it. A concurrent write counts from the
+            // request's own arrival, so those delays overlap. The wait for the replicas begins only
             // after the previous request, so those delays add up.
             due = if api_key == PRODUCE_API_KEY {
                 due.max(arrival + link.concurrent_write) + link.replication

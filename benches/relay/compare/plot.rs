@@ -1,5 +1,6 @@
-//! Draws the medians of `make compare` as horizontal bar charts in one SVG image. A chart has a group of bars for each
-//! scenario, and a bar shows one [`Row`]: the results of one program in that scenario. All lengths are in pixels.
+//! Draws the medians of `make compare` as horizontal bar charts in one SVG image. A chart has a
+//! group of bars for each scenario, and a bar shows one [`Row`]: the results of one program in that
+//! scenario. All lengths are in pixels.
 
 use super::contender::Contender;
 use super::debezium::Tuning;
@@ -19,7 +20,8 @@ const BAR_ASCENT: f64 = 11.0;
 /// The colors of a stacked bar's segments, from left to right.
 const COLORS: [&str; 3] = ["#0969da", "#d4802a", "#8c959f"];
 
-/// Each chart has a title, the name prefix of its scenarios, and the names of the measurements that a bar stacks.
+/// Each chart has a title, the name prefix of its scenarios, and the names of the measurements that
+/// a bar stacks.
 const CHARTS: [(&str, &str, &[&str]); 4] = [
     ("Worst delay beside a bulk job, in seconds", "bulk/unrelated", &["delay"]),
     ("Latency from commit to consumer, p99 in ms", "steady", &["p99"]),
@@ -33,13 +35,15 @@ pub(super) fn svg(results: &Results) -> String {
     let mut y = TOP_MARGIN;
     for (title, prefix, measurements) in CHARTS {
         let total = |row: &Row| measurements.iter().filter_map(|it| row.median(it)).sum::<f64>();
-        // Each group has the rows of one scenario, so its first row supplies the scenario's name and title.
+        // Each group has the rows of one scenario, so its first row supplies the scenario's name
+        // and title.
         let groups =
             || results.scenarios().filter(|rows| rows[0].scenario_name.starts_with(prefix));
         if groups().next().is_none() {
             continue;
         }
-        // The charts show pgoutbox with its defaults and with `large_transactions: stream`, and a tuned Debezium.
+        // The charts show pgoutbox with its defaults and with `large_transactions: stream`, and a
+        // tuned Debezium.
         let is_shown = |row: &&Row| {
             matches!(
                 row.contender,
@@ -85,7 +89,8 @@ pub(super) fn svg(results: &Results) -> String {
     )
 }
 
-/// Returns the SVG of the line with baseline `y`: the program's name, a segment for each measurement, and their total.
+/// Returns the SVG of the line with baseline `y`: the program's name, a segment for each
+/// measurement, and their total.
 fn bar(row: &Row, measurements: &[&str], pixels_per_unit: f64, y: f64) -> String {
     let name = row.contender.title();
     let mut x = LABEL_COLUMN_WIDTH;

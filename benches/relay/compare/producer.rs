@@ -1,5 +1,6 @@
-//! Implements the child process `feed`, which generates events and sends them with librdkafka alone. In `make compare`, it
-//! shows how much broker CPU, latency and memory are due to the Kafka client itself.
+//! Implements the child process `feed`, which generates events and sends them with librdkafka
+//! alone. In `make compare`, it shows how much broker CPU, latency and memory are due to the Kafka
+//! client itself.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -23,10 +24,12 @@ const KEY_COUNT: u64 = 10_000;
 /// A prime that scatters consecutive events over the keys.
 const KEY_STRIDE: u64 = 7919;
 
-/// Starts a child with this many `producers` for the topic of one run. It sends nothing until [`request_events`].
+/// Starts a child with this many `producers` for the topic of one run. It sends nothing until
+/// [`request_events`].
 pub(super) fn start(job: &Job, producers: usize) -> ChildProcess {
-    // A run that delivers a backlog measures throughput, so it lingers longer to form large batches. At a constant rate, 15 ms
-    // gives about the same latency as the tuned Debezium with which this producer is compared.
+    // A run that delivers a backlog measures throughput, so it lingers longer to form large
+    // batches. At a constant rate, 15 ms gives about the same latency as the tuned Debezium
+    // with which this producer is compared.
     let linger_ms = if job.is_backlog { "50" } else { "15" };
     ChildProcess::start(
         "feed",
@@ -40,7 +43,8 @@ pub(super) fn start(job: &Job, producers: usize) -> ChildProcess {
     )
 }
 
-/// Makes the child send `count` events of `bytes` each, at an average `rate` per second. A burst imitates a transaction.
+/// Makes the child send `count` events of `bytes` each, at an average `rate` per second. A burst
+/// imitates a transaction.
 pub(super) fn request_events(
     producer: &mut ChildProcess,
     count: u64,
@@ -51,7 +55,8 @@ pub(super) fn request_events(
     producer.send_line(&format!("{count} {bytes} {events_per_burst} {rate}"));
 }
 
-/// Runs `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`, which serves the requests on standard input until that ends.
+/// Runs `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`, which serves the requests on standard
+/// input until that ends.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [brokers, topic, linger_ms, partitions, producers] = arguments else {
         panic!("feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS")
@@ -80,7 +85,8 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             let due = started_at + Duration::from_micros(first_of_burst * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
 
-            // `WRITE_TIME_FIELD` is the quoted name and colon of the member from which the consumer computes the latency.
+            // `WRITE_TIME_FIELD` is the quoted name and colon of the member from which the consumer
+            // computes the latency.
             let payload = format!(
                 "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{text}\"}}",
                 unix_micros_now()

@@ -1,10 +1,11 @@
-//! Collects the measurements of `make compare`, and renders them as Markdown tables of medians and ranges. A *contender* is
-//! one of the compared programs.
+//! Collects the measurements of `make compare`, and renders them as Markdown tables of medians and
+//! ranges. A *contender* is one of the compared programs.
 
 use super::contender::Contender;
 use crate::report::{Report, median};
 
-/// The name, column title and value of each measurement of one run. A value is `None` if it does not apply to the contender.
+/// The name, column title and value of each measurement of one run. A value is `None` if it does
+/// not apply to the contender.
 pub(super) type Measurements = Vec<(&'static str, &'static str, Option<f64>)>;
 
 /// The short name of a scenario or measurement, and its title in the tables.
@@ -88,13 +89,14 @@ impl Results {
         text
     }
 
-    /// Adds every median to `report`, the output that all benchmarks share. Each is compared with pgoutbox's median for the
-    /// same scenario and measurement.
+    /// Adds every median to `report`, the output that all benchmarks share. Each is compared with
+    /// pgoutbox's median for the same scenario and measurement.
     pub(super) fn report(&self, report: &mut Report) {
         for rows in self.scenarios() {
             let pgoutbox_row = rows.iter().find(|row| row.contender == Contender::Pgoutbox);
             for row in rows {
-                // The column's title, such as "Peak memory, MiB", is reported as the unit, because it includes the unit.
+                // The column's title, such as "Peak memory, MiB", is reported as the unit, because
+                // it includes the unit.
                 for (name, unit) in row.column_labels() {
                     let Some(value) = row.median(name) else { continue };
                     let full_name =
@@ -131,7 +133,8 @@ impl Row {
             .collect()
     }
 
-    /// Formats the measurement `name` as `median (minimum–maximum)`, or as an empty cell if it has no value.
+    /// Formats the measurement `name` as `median (minimum–maximum)`, or as an empty cell if it has
+    /// no value.
     fn cell(&self, name: &str) -> String {
         let Some(median) = self.median(name) else { return String::new() };
         let minimum = self.values(name).into_iter().reduce(f64::min).unwrap();

@@ -1,5 +1,6 @@
-//! Provides the servers that all scenarios of `make compare` share. Each run of a *contender*, one of the compared
-//! programs, gets a [`Job`] with its own slot and topics, so that it sees nothing of earlier runs.
+//! Provides the servers that all scenarios of `make compare` share. Each run of a *contender*, one
+//! of the compared programs, gets a [`Job`] with its own slot and topics, so that it sees nothing
+//! of earlier runs.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +25,8 @@ use crate::support::{
 };
 use crate::usage::congestion_control;
 
-/// How often to count a topic's records. Each count is a request to the broker that is being measured.
+/// How often to count a topic's records. Each count is a request to the broker that is being
+/// measured.
 const RECORD_COUNT_INTERVAL: Duration = Duration::from_millis(50);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const TOPICS_PER_CREATE_REQUEST: usize = 100;
@@ -41,7 +43,8 @@ pub(super) struct Fixture {
     workers: Vec<(Tuning, Debezium)>,
     /// The proxy in front of the single broker.
     proxies: Proxies,
-    /// The Kafka cluster with three brokers, and its proxies. The first scenario that needs it starts it.
+    /// The Kafka cluster with three brokers, and its proxies. The first scenario that needs it
+    /// starts it.
     cluster: OnceCell<(PrivateKafka, Proxies)>,
 }
 
@@ -65,13 +68,15 @@ pub(super) const REMOTE_KAFKA_60_PARTITIONS: KafkaSetup =
     KafkaSetup { partitions: 60, ..REMOTE_KAFKA };
 
 impl KafkaSetup {
-    /// Returns the setup of one topic with this many `partitions`, on a single broker that is `round_trip_ms` away.
+    /// Returns the setup of one topic with this many `partitions`, on a single broker that is
+    /// `round_trip_ms` away.
     pub(super) const fn distant(partitions: i32, round_trip_ms: u64) -> Self {
         let link = Link::from_round_trip_and_replication_ms(round_trip_ms, 0);
         Self { partitions, link: Some(link), ..LOCAL_KAFKA }
     }
 
-    /// Returns this setup with three brokers. They replicate directly, so a proxy delays only the contender.
+    /// Returns this setup with three brokers. They replicate directly, so a proxy delays only the
+    /// contender.
     pub(super) const fn replicated(self) -> Self {
         Self { is_replicated: true, ..self }
     }
@@ -82,7 +87,8 @@ pub(super) struct Job {
     /// The name of the outbox table, and of its publication.
     pub(super) table: String,
     pub(super) slot: String,
-    /// Creates and names this run's topics. A topic's name is a unique prefix, followed by an aggregate type.
+    /// Creates and names this run's topics. A topic's name is a unique prefix, followed by an
+    /// aggregate type.
     pub(super) topics: Topics,
     /// The full name of the topic for each aggregate type: `bench`, `bench1` and so on.
     pub(super) topic_names: Vec<String>,
@@ -95,7 +101,8 @@ pub(super) struct Job {
     pub(super) database: SocketAddr,
     /// A direct connection to Kafka, which reads the topics' end offsets.
     offset_reader: BaseConsumer,
-    /// Whether the rows are written before the run. Some contenders then linger longer to form larger batches.
+    /// Whether the rows are written before the run. Some contenders then linger longer to form
+    /// larger batches.
     pub(super) is_backlog: bool,
 }
 
@@ -107,7 +114,8 @@ impl Job {
 }
 
 impl Fixture {
-    /// Starts the servers and warms up the broker. PostgreSQL runs in its own network namespace if that is possible.
+    /// Starts the servers and warms up the broker. PostgreSQL runs in its own network namespace if
+    /// that is possible.
     pub(super) async fn start() -> Self {
         let namespace = match std::env::var_os("BENCH_LOOPBACK") {
             Some(_) => Err("BENCH_LOOPBACK is set".to_owned()),
@@ -127,7 +135,8 @@ impl Fixture {
         };
         println!("# PostgreSQL is {network}");
 
-        // The scenarios write their own backlogs, so they do not need those that `Bench` can prepare.
+        // The scenarios write their own backlogs, so they do not need those that `Bench` can
+        // prepare.
         let writes_backlogs = false;
         let bench = Bench {
             rows: env_number("BENCH_ROWS", 300_000),
@@ -164,8 +173,8 @@ impl Fixture {
         sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
     }
 
-    /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and gives it a copy of the replication
-    /// slot `base_slot`, so that it starts at that slot's position.
+    /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and gives it
+    /// a copy of the replication slot `base_slot`, so that it starts at that slot's position.
     pub(super) async fn create_job(
         &self,
         table: &str,
@@ -226,7 +235,8 @@ impl Fixture {
         delay
     }
 
-    /// Returns the administrator's connection URL with the job's database address, which may be that of a proxy.
+    /// Returns the administrator's connection URL with the job's database address, which may be
+    /// that of a proxy.
     pub(super) fn database_url(&self, job: &Job) -> String {
         self.bench
             .database
@@ -241,14 +251,15 @@ impl Fixture {
         job.topics.admin().delete_topics(&names, &AdminOptions::new()).await.unwrap();
     }
 
-    /// Returns the number of records in the job's topics, or 0 if the single request for their end offsets fails.
+    /// Returns the number of records in the job's topics, or 0 if the single request for their end
+    /// offsets fails.
     pub(super) fn record_count(&self, job: &Job) -> u64 {
         let mut ends = TopicPartitionList::new();
         for topic in &job.topic_names {
             ends.add_partition_range(topic, 0, job.partitions - 1);
         }
-        // `offsets_for_times` takes `Offset::End` as the timestamp "latest", and so returns the end offsets of all partitions at
-        // once.
+        // `offsets_for_times` takes `Offset::End` as the timestamp "latest", and so returns the end
+        // offsets of all partitions at once.
         ends.set_all_offsets(Offset::End).unwrap();
         let ends =
             tokio::task::block_in_place(|| job.offset_reader.offsets_for_times(ends, WAIT_TIMEOUT));
@@ -305,8 +316,9 @@ struct Proxies {
 }
 
 impl Proxies {
-    /// Starts the proxies without delays. A broker's listener `Misadvertised` advertises a port on which it does not listen. Its
-    /// proxy listens there, so that clients keep using the proxies after they have fetched the metadata.
+    /// Starts the proxies without delays. A broker's listener `Misadvertised` advertises a port on
+    /// which it does not listen. Its proxy listens there, so that clients keep using the
+    /// proxies after they have fetched the metadata.
     async fn start(kafka: &PrivateKafka) -> Self {
         let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
         let advertised = kafka.misadvertised_addresses();
@@ -345,8 +357,8 @@ async fn start_cluster() -> (PrivateKafka, Proxies) {
     (cluster, proxies)
 }
 
-/// Sends and consumes small requests, so that each broker's JVM compiles its produce and fetch paths before the
-/// measurements. The warm-up lasts `BENCH_WARM_UP_SECONDS` for each replica.
+/// Sends and consumes small requests, so that each broker's JVM compiles its produce and fetch
+/// paths before the measurements. The warm-up lasts `BENCH_WARM_UP_SECONDS` for each replica.
 async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let topics = Topics::new(&kafka.brokers(), "warm");
     let partitions = 6;
@@ -357,7 +369,8 @@ async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let partitions = partitions.to_string();
     let linger_ms = "0";
     let producers = "1";
-    // The child process `consume` reads the topic, and `feed` produces the events that are requested below.
+    // The child process `consume` reads the topic, and `feed` produces the events that are
+    // requested below.
     let consumer =
         ChildProcess::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"]);
     let mut feed =

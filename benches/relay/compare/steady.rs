@@ -1,13 +1,16 @@
-//! Measures CPU usage and the latency from commit to consumer at a constant rate, for each *contender*, a program in
-//! `make compare`. A [`Job`] names the table, slot and topics of one run.
+//! Measures CPU usage and the latency from commit to consumer at a constant rate, for each
+//! *contender*, a program in `make compare`. A [`Job`] names the table, slot and topics of one run.
 //!
-//! A `Link` is the delay that a proxy adds before the broker. The contender `PollingLoop` is a handwritten loop that
-//! selects, sends and marks rows, and `BareProducers` generates its events without a database.
+//! A `Link` is the delay that a proxy adds before the broker. The contender `PollingLoop` is a
+//! handwritten loop that selects, sends and marks rows, and `BareProducers` generates its events
+//! without a database.
 //!
-//! `LOCAL_KAFKA` is one topic with six partitions on a single broker, and `REMOTE_KAFKA` adds a round trip of 20 ms.
+//! `LOCAL_KAFKA` is one topic with six partitions on a single broker, and `REMOTE_KAFKA` adds a
+//! round trip of 20 ms.
 //!
-//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number
-//! of runs. A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
+//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of
+//! rows in a backlog, and the number of runs. A `CpuMeter` measures the processes whose command
+//! lines contain a given text, and `finish` returns their CPU seconds.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +33,8 @@ const WARM_UP_SECONDS: u64 = 3;
 /// pool must first grow to its size.
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
-/// Each scenario has a name, a title, the events per second, the events per transaction, and a Kafka setup.
+/// Each scenario has a name, a title, the events per second, the events per transaction, and a
+/// Kafka setup.
 const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 22] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL_KAFKA),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL_KAFKA),
@@ -41,7 +45,8 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 22] = [
         10,
         KafkaSetup { partitions: 60, ..LOCAL_KAFKA },
     ),
-    // The names under `steady/distant` continue with the rate, the partition count and the round trip.
+    // The names under `steady/distant` continue with the rate, the partition count and the round
+    // trip.
     (
         "steady/distant/1000/6/2ms",
         "1,000/s, 6 partitions, 2 ms",
@@ -116,8 +121,9 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 22] = [
             ..LOCAL_KAFKA
         },
     ),
-    // The next two repeat `steady/distant/1000/60/20ms` and `steady/wide/wait` with a fifth of the rate and five times the delays.
-    // Requests then queue in the same way, but a slow host does not run out of CPU.
+    // The next two repeat `steady/distant/1000/60/20ms` and `steady/wide/wait` with a fifth of the
+    // rate and five times the delays. Requests then queue in the same way, but a slow host
+    // does not run out of CPU.
     (
         "steady/slow/100ms",
         "200/s, 60 partitions, 100 ms",
@@ -195,7 +201,8 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
         return;
     }
 
-    // Warm up the JVMs of Kafka and Kafka Connect, which compile other code for live traffic than for a backlog.
+    // Warm up the JVMs of Kafka and Kafka Connect, which compile other code for live traffic than
+    // for a backlog.
     let needs_warm_up =
         |contender: &Contender| matches!(contender, Contender::Pgoutbox | Contender::Debezium(_));
     for contender in Contender::selected().filter(needs_warm_up) {
@@ -257,13 +264,15 @@ pub(super) async fn create_live_job(
     let is_backlog = false;
     let base_slot = &table;
     let job = fixture.create_job(&table, base_slot, broker, is_backlog).await;
-    // The job has its own copy of the slot, so the original, which is named after the table, is no longer needed.
+    // The job has its own copy of the slot, so the original, which is named after the table, is no
+    // longer needed.
     drop_slot(&fixture.bench, &table).await;
     contender.prepare(fixture, &job);
     job
 }
 
-/// Runs `contender` at `rate` events per second. Returns the name, column title and value of each measurement.
+/// Runs `contender` at `rate` events per second. Returns the name, column title and value of each
+/// measurement.
 async fn run(
     fixture: &Fixture,
     contender: Contender,
@@ -273,7 +282,8 @@ async fn run(
 ) -> Measurements {
     let bench = &fixture.bench;
     let partitions = job.partitions.to_string();
-    // This child process reads the topics from their beginning, and measures the latency of each event.
+    // This child process reads the topics from their beginning, and measures the latency of each
+    // event.
     let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
@@ -307,17 +317,19 @@ async fn run(
         }
     };
 
-    // `job.brokers` is the contender's address for Kafka. It differs from the broker's real address if there is a proxy.
+    // `job.brokers` is the contender's address for Kafka. It differs from the broker's real address
+    // if there is a proxy.
     let is_direct = job.brokers == job.topics.brokers();
     let warm_up_seconds = if is_direct || contender != Contender::OldBuild {
         WARM_UP_SECONDS
     } else {
-        // Below 1,000 events/s, the producer pool gets proportionally more time to grow, up to three times as much.
+        // Below 1,000 events/s, the producer pool gets proportionally more time to grow, up to
+        // three times as much.
         let low_rate_factor = (1000 / rate).clamp(1, 3);
         POOL_WARM_UP_SECONDS * low_rate_factor
     };
-    // Every ten topics add a second. The relay must fetch each topic's metadata before it sends, and the events that accumulate
-    // meanwhile take longer to deliver to many partitions.
+    // Every ten topics add a second. The relay must fetch each topic's metadata before it sends,
+    // and the events that accumulate meanwhile take longer to deliver to many partitions.
     let warm_up_seconds = warm_up_seconds + job.topic_names.len() as u64 / 10;
     let warm_up_events = generate_load(warm_up_seconds).await;
     fixture.wait_for_records(job, warm_up_events).await;
@@ -333,7 +345,8 @@ async fn run(
     // The idle time of all cores shows whether the run has saturated the machine.
     let idle_seconds_before = usage::idle_seconds();
     let written = generate_load(env_number("BENCH_SECONDS", 15)).await;
-    // CPU time is divided by the duration of the load, so that a contender gains nothing by falling behind.
+    // CPU time is divided by the duration of the load, so that a contender gains nothing by falling
+    // behind.
     let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
     let idle = (usage::idle_seconds() - idle_seconds_before) * percent_per_cpu_second;
     fixture.wait_for_records(job, warm_up_events + written).await;
@@ -356,7 +369,8 @@ async fn run(
     ]
 }
 
-/// Returns the CPU seconds that the job's brokers have used so far. Other brokers on the same host do not count.
+/// Returns the CPU seconds that the job's brokers have used so far. Other brokers on the same host
+/// do not count.
 fn broker_cpu_seconds(job: &Job) -> f64 {
     job.broker_pids.iter().map(|pid| usage::cpu_seconds(*pid).unwrap()).sum()
 }

@@ -10,7 +10,8 @@ const MIB_PER_GRID_LINE: usize = 200;
 const LEGEND_TOP: usize = 62;
 const LEGEND_LINE_HEIGHT: usize = 20;
 
-/// Returns the image. Each series is a scenario's name and its samples: the retained MiB for each second of the outage.
+/// Returns the image. Each series is a scenario's name and its samples: the retained MiB for each
+/// second of the outage.
 pub(super) fn svg(series: &[(&str, Vec<f64>)]) -> String {
     let (_, first_samples) = &series[0];
     let seconds = first_samples.len();

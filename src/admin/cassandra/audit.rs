@@ -1,4 +1,5 @@
-//! Implements `pgoutbox audit` for Cassandra: lists the rows that the relay will not read, and resends or accepts them.
+//! Implements `pgoutbox audit` for Cassandra: lists the rows that the relay will not read, and
+//! resends or accepts them.
 //!
 //! A row stays *unread* if it is in a *stray bucket*, whose name or partition number does not
 //! follow the configuration. It is listed until a resend has delivered it, or an operator accepts
@@ -19,7 +20,8 @@ use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// The number of offset ranges at which a resend request is full. It can be exceeded, because a minute is never split.
+/// The number of offset ranges at which a resend request is full. It can be exceeded, because a
+/// minute is never split.
 const MAX_RANGES_PER_REQUEST: usize = 5000;
 
 /// The result of an audit of a group.
@@ -37,7 +39,8 @@ pub struct UnreadLine<'a> {
     pub rows: u64,
     /// The time in the offset of the oldest unread row, or `None` if no row has a valid offset.
     pub oldest: Option<Timestamp>,
-    /// Whether the bucket also has rows whose UUID is not time-based. They are not counted, and cannot be delivered.
+    /// Whether the bucket also has rows whose UUID is not time-based. They are not counted, and
+    /// cannot be delivered.
     pub has_invalid_offsets: bool,
 }
 
@@ -61,8 +64,9 @@ impl GroupAudit {
         lines.collect()
     }
 
-    /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns `None` if there are none.
-    /// `only` is the option `--only`, which omits the later events of the rows' keys.
+    /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns
+    /// `None` if there are none. `only` is the option `--only`, which omits the later events of
+    /// the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         // A shard's `progress` has its cursor for each topic.
         let shards = self.resends.read_shards().await?;
@@ -91,8 +95,9 @@ impl GroupAudit {
             }
         }
 
-        // Fill the request, starting with the oldest minute. `request.from` says where the resend starts to read each topic, which
-        // is the earliest minute in which that topic has a range.
+        // Fill the request, starting with the oldest minute. `request.from` says where the resend
+        // starts to read each topic, which is the earliest minute in which that topic has a
+        // range.
         let extension = ResendExtension { only, ..ResendExtension::default() };
         let mut request =
             ResendRequest { asked_at: Timestamp::now(), extension, ..ResendRequest::default() };
@@ -102,7 +107,8 @@ impl GroupAudit {
             for range in &ranges {
                 request.from.entry(range.bucket.topic.clone()).or_insert(Cursor::start(minute));
             }
-            // The request selects only rows before `until`. This minute ends at `minute + 1`, and one more minute is added as a margin.
+            // The request selects only rows before `until`. This minute ends at `minute + 1`, and
+            // one more minute is added as a margin.
             request.until = Some(Cursor::start(minute + 2).time());
             request.extension.strays.extend(ranges);
         }
@@ -113,12 +119,13 @@ impl GroupAudit {
         self.resends.plan_request(request, notes).await.map(Some)
     }
 
-    /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`. The rows existed before
-    /// the request, so a finished resend has read them.
+    /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`.
+    /// The rows existed before the request, so a finished resend has read them.
     pub async fn settle_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
         for (_state_partition, progress, _last_request) in self.resends.read_shards().await? {
-            // The shard's last resend must be this request, which `asked_at` identifies, and must have finished every topic without
-            // being canceled. `is_extended` shows that the relay has read the extension with the ranges. An earlier release ignores the
+            // The shard's last resend must be this request, which `asked_at` identifies, and must
+            // have finished every topic without being canceled. `is_extended` shows
+            // that the relay has read the extension with the ranges. An earlier release ignores the
             // extension, and so ends the resend without sending these rows.
             let is_complete = progress.resend.is_some_and(|state| {
                 state.asked_at == request.asked_at
@@ -155,8 +162,9 @@ impl GroupAudit {
         Ok(count)
     }
 
-    /// Forgets the buckets that have no unread rows left, and audits again to update the result that is stored in Cassandra.
-    /// The cheaper background mode, which stops at each bucket's first unread rows, is enough for that.
+    /// Forgets the buckets that have no unread rows left, and audits again to update the result
+    /// that is stored in Cassandra. The cheaper background mode, which stops at each bucket's
+    /// first unread rows, is enough for that.
     async fn refresh(&mut self) -> Result<(), Failure> {
         self.unread_rows.retain(|_, rows| !rows.is_empty());
         audit::run(&self.resends.connected, AuditMode::Background).await.map(drop)

@@ -1,4 +1,5 @@
-//! Reads one shard's parked events from Cassandra, for `pgoutbox parked` and `pgoutbox wait`. It changes nothing.
+//! Reads one shard's parked events from Cassandra, for `pgoutbox parked` and `pgoutbox wait`. It
+//! changes nothing.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -61,8 +62,8 @@ impl ParkedEvents {
         found.into_iter().map(|summary| ListedEvent { summary, aggregate_id: None }).collect()
     }
 
-    /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is given, the list starts
-    /// behind that place.
+    /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is
+    /// given, the list starts behind that place.
     pub fn find(
         &self,
         filter: &ParkedFilter,
@@ -106,7 +107,8 @@ impl ParkedEvents {
             event_type: None,
             schema,
             table,
-            // Cassandra has no LSNs. A place is the number of the page in which the relay read the row, and the row's index in it.
+            // Cassandra has no LSNs. A place is the number of the page in which the relay read the
+            // row, and the row's index in it.
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             committed_at: record.written_at,
@@ -126,13 +128,15 @@ impl ParkedEvents {
     }
 }
 
-/// Identifies the queue of the event's sink and ordering key. An event without a key has a queue of its own.
+/// Identifies the queue of the event's sink and ordering key. An event without a key has a queue of
+/// its own.
 fn queue_hash(event: &ParkedEventSummary) -> i64 {
     let own_place = event.key.is_none().then(|| event.place());
     FixedState::default().hash_one((&event.sink, &event.key, own_place)).cast_signed()
 }
 
-/// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob literals.
+/// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob
+/// literals.
 fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
     let hex = |bytes: &[u8]| {
         bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))

@@ -44,8 +44,8 @@ impl GroupResends {
         Ok(Self { connected: GroupConnection::open(cassandra).await?, config: config.clone() })
     }
 
-    /// Turns `request` into a plan, by counting its events and checking their destinations. `notes` are shown to the
-    /// operator with the plan. Fails if no event matches.
+    /// Turns `request` into a plan, by counting its events and checking their destinations. `notes`
+    /// are shown to the operator with the plan. Fails if no event matches.
     pub(super) async fn plan_request(
         &self,
         request: ResendRequest,
@@ -53,8 +53,9 @@ impl GroupResends {
     ) -> Result<ResendPlan<ResendRequest>, Failure> {
         let outbox = &self.connected.outbox;
         let mut forecast = ResendForecast::new(request.extension.to.clone());
-        // A resend to another destination omits the keys that have parked events, so the forecast must know those keys. An ordinary
-        // resend omits nothing: it parks the resent events of such a key behind those that are already parked.
+        // A resend to another destination omits the keys that have parked events, so the forecast
+        // must know those keys. An ordinary resend omits nothing: it parks the resent
+        // events of such a key behind those that are already parked.
         if forecast.redirect.is_some() {
             self.omit_parked_keys(&mut forecast).await?;
         }
@@ -103,7 +104,8 @@ impl GroupResends {
         Ok(())
     }
 
-    /// Reads, for each shard, the partition that stores its state, its progress, and its last resend request.
+    /// Reads, for each shard, the partition that stores its state, its progress, and its last
+    /// resend request.
     pub(super) async fn read_shards(
         &self,
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
@@ -120,7 +122,8 @@ impl GroupResends {
 impl ResendStore for GroupResends {
     type Request = ResendRequest;
 
-    /// Plans the resend that `options` select. Returns `None` if they have neither a filter nor `--all`.
+    /// Plans the resend that `options` select. Returns `None` if they have neither a filter nor
+    /// `--all`.
     async fn plan(
         &self,
         options: &ResendOptions,
@@ -209,7 +212,8 @@ impl ResendStore for GroupResends {
         let rate = request.rate.map(|rate| rate.div_ceil(self.connected.group.shards));
         for (state_partition, _, previous) in shards {
             let shard_request = ResendRequest { rate, ..request.clone() };
-            // Nothing is stored if another command has replaced the previous request in the meantime.
+            // Nothing is stored if another command has replaced the previous request in the
+            // meantime.
             let was_stored = shard_request.store(&state_partition, previous.as_ref()).await?;
             if !was_stored {
                 return Err(busy());
@@ -237,14 +241,17 @@ impl ResendStore for GroupResends {
             }
         }
 
-        // Some shards lack the request if `apply` was interrupted. Report that once the other shards have finished.
+        // Some shards lack the request if `apply` was interrupted. Report that once the other
+        // shards have finished.
         if states.len() < shards.len() && states.iter().all(|state| state.ended_at.is_some()) {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        // Detect a relay of an earlier release. It would ignore an extension and resend the wrong events, so a request with an extension
-        // hides its topics: they are stored in the extension, and `from` is left empty. Such a relay then ends the resend without sending
-        // anything. Unlike a current relay, it does not set `is_extended`, which confirms that the extension was read.
+        // Detect a relay of an earlier release. It would ignore an extension and resend the wrong
+        // events, so a request with an extension hides its topics: they are stored in the
+        // extension, and `from` is left empty. Such a relay then ends the resend without sending
+        // anything. Unlike a current relay, it does not set `is_extended`, which confirms that the
+        // extension was read.
         //
         // A forced cancellation also empties `from`, so canceled requests are excluded.
         if request.from.is_empty()
@@ -264,7 +271,8 @@ impl ResendStore for GroupResends {
             not_sent: state.not_sent,
             refused: state.refused,
             left_out: state.left_out,
-            // `stopped` counts the keys whose events could not all be resent, which includes the keys with a rejected event.
+            // `stopped` counts the keys whose events could not all be resent, which includes the
+            // keys with a rejected event.
             stopped: state.stopped + state.rejected_keys.len() as u64,
             // Only the PostgreSQL backend uses these two fields.
             started: None,
@@ -276,14 +284,16 @@ impl ResendStore for GroupResends {
         Ok(ResendStatus { events: request.events, is_canceled: request.is_canceled, progress })
     }
 
-    /// Cancels the resend in every shard. The relays still send the followers of the keys that they have started, unless
-    /// `force` is set. Returns a note on that for the operator, or `None` if the resend has no followers.
+    /// Cancels the resend in every shard. The relays still send the followers of the keys that they
+    /// have started, unless `force` is set. Returns a note on that for the operator, or `None`
+    /// if the resend has no followers.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
         let mut is_canceled = false;
         let mut has_followers = false;
         for (state_partition, progress, request) in self.read_shards().await? {
-            // Both values describe the same request. `stored` is the row as it is stored, which `cancel` needs for its compare-and-set.
-            // `unfinished` includes the extension, and is `None` if the shard has ended the resend.
+            // Both values describe the same request. `stored` is the row as it is stored, which
+            // `cancel` needs for its compare-and-set. `unfinished` includes the
+            // extension, and is `None` if the shard has ended the resend.
             let unfinished = ResendRequest::read_unfinished(&state_partition, &progress).await?;
             let (Some(stored), Some(unfinished)) = (request, unfinished) else { continue };
             let was_still_stored = stored.cancel(&state_partition, force).await?;
@@ -314,11 +324,13 @@ impl ResendStore for GroupResends {
     }
 }
 
-/// Parses an age such as `2h`, or an ISO 8601 time whose seconds, time of day and zone (UTC) may be omitted.
+/// Parses an age such as `2h`, or an ISO 8601 time whose seconds, time of day and zone (UTC) may be
+/// omitted.
 fn parse_time(text: &str) -> Result<Timestamp, Failure> {
     let (date, rest) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
     let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
-    // Complete the text to RFC 3339: `HH:MM` (5 characters) lacks its seconds, and a zone `+HH` (3) its minutes.
+    // Complete the text to RFC 3339: `HH:MM` (5 characters) lacks its seconds, and a zone `+HH` (3)
+    // its minutes.
     let seconds = if clock.trim().len() == 5 { ":00" } else { "" };
     let zone = match zone.len() {
         0 => "Z".to_owned(),

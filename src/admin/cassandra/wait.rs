@@ -1,4 +1,5 @@
-//! Implements `pgoutbox wait` for Cassandra, which waits until the rows written before the command are delivered.
+//! Implements `pgoutbox wait` for Cassandra, which waits until the rows written before the command
+//! are delivered.
 //!
 //! The wait is over once every shard's cursors have passed the start of the command, and no earlier
 //! event is parked.
@@ -39,7 +40,8 @@ impl WrittenRows {
 }
 
 impl AwaitedEvents for WrittenRows {
-    /// Returns why the wait must continue, or `None` if all rows are delivered. Fails if waiting cannot help.
+    /// Returns why the wait must continue, or `None` if all rows are delivered. Fails if waiting
+    /// cannot help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         let end = Cursor::at(self.time);
         let mut obstacle = None;
@@ -61,8 +63,8 @@ impl AwaitedEvents for WrittenRows {
                 ));
             }
 
-            // Parked events are read after the cursors. A cursor passes an event only once it is delivered or parked, so
-            // this order misses none.
+            // Parked events are read after the cursors. A cursor passes an event only once it is
+            // delivered or parked, so this order misses none.
             let all = ParkedFilter { all: true, ..ParkedFilter::default() };
             let stored = ParkedEvents::read_shard(shard, cassandra).await?;
             let undelivered_states = [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
@@ -75,7 +77,8 @@ impl AwaitedEvents for WrittenRows {
             }
         }
 
-        // Fail if the last audit has found stray rows. The relay does not read those, so waiting would not deliver them.
+        // Fail if the last audit has found stray rows. The relay does not read those, so waiting
+        // would not deliver them.
         let last_audit = self.connection.last_audit_result().await?;
         if let Some(failure) = last_audit.and_then(|unread| unread.failure()) {
             return Err(failure);

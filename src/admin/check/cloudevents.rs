@@ -4,8 +4,9 @@
 use crate::config::{Config, TemplatePart};
 use crate::report::finding::Finding;
 
-/// Returns a warning for each route whose `source` attribute is not a URI reference. Only the literal text of the template
-/// is checked, because the values of its placeholders depend on the events.
+/// Returns a warning for each route whose `source` attribute is not a URI reference. Only the
+/// literal text of the template is checked, because the values of its placeholders depend on the
+/// events.
 pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, route) in (1..).zip(&config.routes) {

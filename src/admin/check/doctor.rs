@@ -1,7 +1,9 @@
-//! Runs the PostgreSQL checks that `pgoutbox check` adds to the preflight of `pgoutbox run`. They look for problems that do not keep
-//! a relay from starting, and that would often come to light only during an outage.
+//! Runs the PostgreSQL checks that `pgoutbox check` adds to the preflight of `pgoutbox run`. They
+//! look for problems that do not keep a relay from starting, and that would often come to light
+//! only during an outage.
 //!
-//! Each check has a timeout. One that fails or times out becomes a warning, and the others still run.
+//! Each check has a timeout. One that fails or times out becomes a warning, and the others still
+//! run.
 //!
 //! | Module | What it checks |
 //! |---|---|
@@ -48,7 +50,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![login::check_for_stream(context).await];
-    // Override only the statement timeout, so that the server also abandons a check that takes too long.
+    // Override only the statement timeout, so that the server also abandons a check that takes too
+    // long.
     let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
@@ -78,8 +81,8 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
     findings
 }
 
-/// Runs those checks of WAL mode that also apply to a polling relay. `pending_drain` is its view if it has yet to deliver
-/// the events in the slot from which it used to stream.
+/// Runs those checks of WAL mode that also apply to a polling relay. `pending_drain` is its view if
+/// it has yet to deliver the events in the slot from which it used to stream.
 pub(super) async fn check_polling_mode(
     context: &Context<'_>,
     pending_drain: Option<&RelayView>,
@@ -107,7 +110,8 @@ pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Runs `check` and appends its findings. If it fails or times out, appends a warning that `subject` is not checked.
+/// Runs `check` and appends its findings. If it fails or times out, appends a warning that
+/// `subject` is not checked.
 async fn run_check(
     findings: &mut Vec<Finding>,
     subject: &str,

@@ -1,4 +1,5 @@
-//! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics accept and retain all events.
+//! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics
+//! accept and retain all events.
 //!
 //! The submodule `faults` finds a topic's *faults*, which are the settings and states that make it
 //! reject or lose events. `topics` reports them for all topics.
@@ -19,8 +20,9 @@ use crate::sink::start::literal_destinations;
 /// The most topics whose settings are read.
 const MAX_TOPICS: usize = 200;
 
-/// Connects to each broker, and checks the settings of the topics that events go to. `sink_started` says whether the
-/// caller could start the sink. If not, the caller reports that failure, and only the brokers are checked.
+/// Connects to each broker, and checks the settings of the topics that events go to. `sink_started`
+/// says whether the caller could start the sink. If not, the caller reports that failure, and only
+/// the brokers are checked.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     kafka: &KafkaConfig,
@@ -29,7 +31,8 @@ pub(super) async fn check(
     let client_id = format!("pgoutbox-{}", sink.config.name);
     let brokers = match cluster::probe_brokers(kafka, &client_id).await {
         Err(failure) if failure.class() == FailureClass::Configuration => return Err(failure),
-        // Any other failure is reported by the start of the sink, or by the request for the topics below.
+        // Any other failure is reported by the start of the sink, or by the request for the topics
+        // below.
         brokers => brokers.unwrap_or_default(),
     };
     let all_unreachable =
@@ -75,8 +78,9 @@ pub async fn compacted_topics(
     Ok(cluster.topics.into_iter().filter(is_compacted).map(|topic| topic.name).collect())
 }
 
-/// Returns a finding for each unreachable broker. `leaders` has the IDs of the brokers that lead a partition of the checked
-/// topics. The finding is an error for a leader or if the leaders are unknown, and otherwise a warning.
+/// Returns a finding for each unreachable broker. `leaders` has the IDs of the brokers that lead a
+/// partition of the checked topics. The finding is an error for a leader or if the leaders are
+/// unknown, and otherwise a warning.
 fn unreachable_broker_findings(
     subject: &str,
     brokers: &[Broker],

@@ -1,9 +1,10 @@
 //! Warns, in `check` and `config validate`, of routes that may split the events of one ordering key
 //! over several destinations or Kafka partitions, between which there is no order.
 //!
-//! The relay guarantees order only for the events of one key in one destination. The destination and the message key should
-//! therefore depend only on the ordering key, because any other value may differ between its events. This analysis uses
-//! the configuration and the tables' columns, and needs no events.
+//! The relay guarantees order only for the events of one key in one destination. The destination
+//! and the message key should therefore depend only on the ordering key, because any other value
+//! may differ between its events. This analysis uses the configuration and the tables' columns, and
+//! needs no events.
 //!
 //! A *name* in a template or a condition is a role, a column, or metadata such as `@table`. Names
 //! are *resolved*, so that a role and its column compare equal. The key *determines* a name if all
@@ -25,7 +26,8 @@ use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig, is_variable
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::report::finding::Finding;
 
-/// Returns the warnings for all tables and routes, without duplicates. `shapes` describes the tables whose columns are known.
+/// Returns the warnings for all tables and routes, without duplicates. `shapes` describes the
+/// tables whose columns are known.
 pub(super) fn split_key_warnings(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let tables = config
@@ -41,8 +43,9 @@ pub(super) fn split_key_warnings(config: &Config, shapes: &[Shape]) -> Vec<Findi
     findings
 }
 
-/// Returns a copy of the configuration entry `table`, in which a role is set to `null` if a table that the entry matches
-/// has no column for it. This keeps the fixes from naming columns that do not exist.
+/// Returns a copy of the configuration entry `table`, in which a role is set to `null` if a table
+/// that the entry matches has no column for it. This keeps the fixes from naming columns that do
+/// not exist.
 fn with_missing_roles(config: &Config, table: &TableConfig, shapes: &[Shape]) -> TableConfig {
     let is_of_table =
         |shape: &&Shape| config.source.table_config(&shape.schema, &shape.table) == Some(table);
@@ -69,7 +72,8 @@ fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
     single_route_warnings.chain(route_pair_warnings).collect()
 }
 
-/// Warns if the topic, the partition or the message key of a Kafka or FIFO route can differ between the events of one key.
+/// Warns if the topic, the partition or the message key of a Kafka or FIFO route can differ between
+/// the events of one key.
 fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
     let TargetConfig::Topic { topic, key: message_key, rules } = &route.config.target else {
         return Vec::new();
@@ -81,8 +85,8 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
     let mut findings = Vec::new();
     let subject = format!("route {}", route.number);
     let word = rules.word;
-    // Events without an ordering key have no order to lose between topics. A placeholder that looks like an environment
-    // variable, such as `${STAGE}`, gets a warning from another check.
+    // Events without an ordering key have no order to lose between topics. A placeholder that looks
+    // like an environment variable, such as `${STAGE}`, gets a warning from another check.
     if let Some(name) = route.varying_placeholder(key, topic)
         && !key.is_absent()
         && !is_variable_name(name)
@@ -126,8 +130,9 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
              ordering between them",
             show_template(message_key)
         );
-        // A table without an ordering key should order by `name`, or send no message key if `name` is not a column.
-        // Any other table should build its message key from the ordering key.
+        // A table without an ordering key should order by `name`, or send no message key if `name`
+        // is not a column. Any other table should build its message key from the ordering
+        // key.
         let fix = match (key.is_absent(), key.order_by_with(name)) {
             (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),
             (true, None) => "`key: null`".to_owned(),
@@ -138,8 +143,8 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
     findings
 }
 
-/// Warns of each route that matches only some events of a key, while later routes send the rest to another destination.
-/// An event takes the first route that matches it.
+/// Warns of each route that matches only some events of a key, while later routes send the rest to
+/// another destination. An event takes the first route that matches it.
 fn check_route_pairs(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, first) in routes.iter().enumerate() {
@@ -155,8 +160,9 @@ fn check_route_pairs(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Fi
             let may_split = !second.drops_events()
                 && first.may_share_a_key(second)
                 && first.destination != second.destination;
-            // The shared keys are those that both `first` and `second` match. If a route before `second` takes every event of these
-            // keys, then `second` never receives any of them, and so splits nothing.
+            // The shared keys are those that both `first` and `second` match. If a route before
+            // `second` takes every event of these keys, then `second` never receives
+            // any of them, and so splits nothing.
             let mut earlier_routes = routes.iter().take(second_index);
             if may_split && !earlier_routes.any(|earlier| earlier.covers_shared_keys(first, second))
             {

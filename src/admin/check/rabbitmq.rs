@@ -1,5 +1,5 @@
-//! Checks a RabbitMQ sink, for `pgoutbox check`: whether each destination is bound to a queue, whether those queues retain
-//! their messages, and whether the broker accepts the largest event.
+//! Checks a RabbitMQ sink, for `pgoutbox check`: whether each destination is bound to a queue,
+//! whether those queues retain their messages, and whether the broker accepts the largest event.
 //!
 //! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the
 //! management API. The *topology* is the broker's exchanges, queues and bindings.
@@ -61,7 +61,8 @@ pub(super) async fn check(
         }
     };
 
-    // With `create`, `pgoutbox run` declares missing exchanges, queues and bindings, so they are checked as if they existed.
+    // With `create`, `pgoutbox run` declares missing exchanges, queues and bindings, so they are
+    // checked as if they existed.
     if let Some(creation) = &rabbitmq.create {
         topology.add_planned_objects(creation, &destinations);
     }
@@ -115,7 +116,8 @@ fn exchange_and_routing_key(destination: &Destination) -> Option<(String, String
     Some((exchange.to_string(), routing_key.to_string()))
 }
 
-/// Warns if an event may be larger than `limit`, the size in bytes of the largest body that the broker accepts.
+/// Warns if an event may be larger than `limit`, the size in bytes of the largest body that the
+/// broker accepts.
 fn size_limit_warning(subject: &str, limit: usize, max_event_size: usize) -> Option<Finding> {
     let message = format!(
         "the broker accepts messages of at most {limit} bytes, but `max_event_size` is \

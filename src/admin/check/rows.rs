@@ -1,7 +1,8 @@
 //! Samples the rows of PostgreSQL's outbox tables, for `pgoutbox check`.
 //!
-//! The sample shows which destinations the routes' templates produce, and provides rows to validate against the routes'
-//! schemas. Each part is read only if the routes need it, and is limited in size and time.
+//! The sample shows which destinations the routes' templates produce, and provides rows to validate
+//! against the routes' schemas. Each part is read only if the routes need it, and is limited in
+//! size and time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,8 @@ pub(super) async fn sample(context: &Context<'_>) -> RowSample {
     sample
 }
 
-/// Reads the newest rows of each table, or arbitrary ones if no index makes the newest quick to find.
+/// Reads the newest rows of each table, or arbitrary ones if no index makes the newest quick to
+/// find.
 async fn read_recent_rows(context: &Context<'_>) -> Result<Vec<OutboxEvent>, Failure> {
     let session = context.session;
     let source = &context.config.source;
@@ -135,8 +137,9 @@ async fn sample_destinations(
     Ok(destinations)
 }
 
-/// Routes one dummy event for each distinct combination of the column values that decide the destination, and returns the
-/// deliverable events. `limit_clause` limits how many rows of `table` are scanned.
+/// Routes one dummy event for each distinct combination of the column values that decide the
+/// destination, and returns the deliverable events. `limit_clause` limits how many rows of `table`
+/// are scanned.
 async fn route_rows(
     session: &SqlSession,
     router: &mut Router,
@@ -157,7 +160,8 @@ async fn route_rows(
     Ok(events)
 }
 
-/// Builds the query for the distinct combinations of `routing_columns`. It returns constants for all other columns.
+/// Builds the query for the distinct combinations of `routing_columns`. It returns constants for
+/// all other columns.
 fn distinct_rows_sql(
     shape: &Shape,
     routing_columns: &[String],

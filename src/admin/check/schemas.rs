@@ -1,4 +1,5 @@
-//! Loads the routes' payload schemas for `pgoutbox check`, and validates recent outbox rows against them.
+//! Loads the routes' payload schemas for `pgoutbox check`, and validates recent outbox rows against
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,9 @@ const SUBJECT: &str = "schemas";
 /// How many distinct schema violations are reported.
 const MAX_REPORTED_VIOLATIONS: usize = 5;
 
-/// Reports the loaded schema versions, and the rows that violate them. `recent` is the result of reading recent rows, or
-/// `None` if none were read. A violation is only a warning, because the row may have been delivered under an earlier schema.
+/// Reports the loaded schema versions, and the rows that violate them. `recent` is the result of
+/// reading recent rows, or `None` if none were read. A violation is only a warning, because the row
+/// may have been delivered under an earlier schema.
 pub(super) async fn check(
     config: &Config,
     recent: Option<Result<Vec<OutboxEvent>, Failure>>,
@@ -52,7 +54,8 @@ pub(super) fn rule_findings(loaded: &registry::LoadedSchemas) -> Vec<Finding> {
     holds.chain(warnings).collect()
 }
 
-/// Routes the rows, which validates them. Returns a count of those that passed, and a warning for each kind of violation.
+/// Routes the rows, which validates them. Returns a count of those that passed, and a warning for
+/// each kind of violation.
 fn validate_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
     let mut router = Router::new(config);
     let mut valid_count = 0;

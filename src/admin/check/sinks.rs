@@ -1,5 +1,5 @@
-//! Checks the routes, schema registries and sinks for `pgoutbox check`, to find problems that `run` would meet only when it
-//! sends an event.
+//! Checks the routes, schema registries and sinks for `pgoutbox check`, to find problems that `run`
+//! would meet only when it sends an event.
 //!
 //! Each sink is *probed*, that is, started and stopped again. Kafka and RabbitMQ also get checks of
 //! their destinations.
@@ -15,7 +15,8 @@ use crate::routing::{Destination, RouteIndex};
 use crate::sink::TestStartDetails;
 use crate::sink::start::{FixedDestinations, SinkProbe, probe_sinks};
 
-/// The sample that a backend has read from its outbox tables. It may omit the parts that the routes do not need.
+/// The sample that a backend has read from its outbox tables. It may omit the parts that the routes
+/// do not need.
 #[derive(Default)]
 pub(in crate::admin) struct RowSample {
     /// The columns of each table, so that a fix names only columns that exist.
@@ -24,11 +25,13 @@ pub(in crate::admin) struct RowSample {
     pub destinations: Vec<(RouteIndex, Destination)>,
     /// The failure that kept `destinations` from being read.
     pub failure: Option<Failure>,
-    /// Complete recent rows, to validate against the routes' schemas. It is `None` if none were read.
+    /// Complete recent rows, to validate against the routes' schemas. It is `None` if none were
+    /// read.
     pub recent: Option<Result<Vec<OutboxEvent>, Failure>>,
 }
 
-/// Probes every sink, and checks the routes and every broker. Fails only if the configuration cannot be used.
+/// Probes every sink, and checks the routes and every broker. Fails only if the configuration
+/// cannot be used.
 pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
     let probes = probe_sinks(config).await?;
     let mut findings = super::check_routes(config, &sample.shapes);
@@ -47,7 +50,8 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     }
     optional.retain(|it| !required.contains(it));
     let sampled = [required, optional.clone()].concat();
-    // A fixable failure, such as a missing table or privilege, is already reported by the checks of the source.
+    // A fixable failure, such as a missing table or privilege, is already reported by the checks of
+    // the source.
     if let Some(failure) = sample.failure.filter(|it| it.class() != FailureClass::Fixable) {
         findings.push(Finding::not_checked(
             "routes",
@@ -149,7 +153,8 @@ fn probe_detail_findings(subject: &str, details: &TestStartDetails) -> Vec<Findi
     missing.chain(warnings).chain(notes).collect()
 }
 
-/// Reports whether the sink could connect, and lists the destinations that its routes name literally.
+/// Reports whether the sink could connect, and lists the destinations that its routes name
+/// literally.
 fn connection_finding(SinkProbe { sink, outcome }: SinkProbe) -> Finding {
     let subject = format!("sink `{sink}`");
     match outcome {

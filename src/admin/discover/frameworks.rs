@@ -1,14 +1,15 @@
-//! Lists the outbox tables of application frameworks, so that `run --url` and `init --example` can recognize one and write
-//! its configuration. `docs/frameworks.md` describes each.
+//! Lists the outbox tables of application frameworks, so that `run --url` and `init --example` can
+//! recognize one and write its configuration. `docs/frameworks.md` describes each.
 
 use crate::outbox::Role;
 
-/// How to recognize a framework's table, and how its rows become events. The names that identify the table are in lower case
-/// and without underscores, which is how they are compared.
+/// How to recognize a framework's table, and how its rows become events. The names that identify
+/// the table are in lower case and without underscores, which is how they are compared.
 #[derive(Debug)]
 pub struct Framework {
     pub name: &'static str,
-    /// The name that the table must have. It is set only if the framework has other tables with the same columns.
+    /// The name that the table must have. It is set only if the framework has other tables with
+    /// the same columns.
     pub(super) table: Option<&'static str>,
     /// The columns that the table must have, besides those in `roles`.
     pub(super) identifying_columns: &'static [&'static str],
@@ -20,7 +21,8 @@ pub struct Framework {
     pub(super) topic: Option<&'static str>,
     /// Further route settings, as `(name, value)`. A dot separates the keys of a nested setting.
     pub route: &'static [(&'static str, &'static str)],
-    /// A warning for the user, mainly on how to keep the framework from sending the events as well.
+    /// A warning for the user, mainly on how to keep the framework from sending the events as
+    /// well.
     pub caveat: &'static str,
 }
 

@@ -1,7 +1,8 @@
-//! Guesses from a table's column names how its rows become events, for `run --url` and `init --example`.
+//! Guesses from a table's column names how its rows become events, for `run --url` and `init
+//! --example`.
 //!
-//! A guess is only ever written out as explicit settings, so it cannot change what a configuration file means. It
-//! includes neither a status column nor retention.
+//! A guess is only ever written out as explicit settings, so it cannot change what a configuration
+//! file means. It includes neither a status column nor retention.
 //!
 //! Names are compared in their *normalized* form, which is lowercase and without underscores.
 
@@ -9,7 +10,8 @@ use super::frameworks::{FRAMEWORKS, Framework};
 use crate::outbox::Role;
 use crate::postgres::setup::discovery::FoundOutbox;
 
-/// The usual names of a column that holds the destination: normalized, separated by spaces, and the likeliest first.
+/// The usual names of a column that holds the destination: normalized, separated by spaces, and the
+/// likeliest first.
 const TOPIC_COLUMN_NAMES: &str = "topic topicname kafkatopic destination";
 
 #[derive(Debug)]
@@ -20,16 +22,19 @@ pub struct Guess {
     pub roles: Vec<(Role, String)>,
     /// A template for the topic or exchange.
     pub topic: String,
-    /// The path of the message key within a JSON column, such as `headers.PARTITION_ID`, if the framework stores the key there.
-    /// That value then also serves as the ordering key, in place of an aggregate ID.
+    /// The path of the message key within a JSON column, such as `headers.PARTITION_ID`, if the
+    /// framework stores the key there. That value then also serves as the ordering key, in
+    /// place of an aggregate ID.
     pub key: Option<&'static str>,
 }
 
 impl Guess {
-    /// Guesses the mapping of `table`. Returns `None` if no column looks like an ID, or none like a payload.
+    /// Guesses the mapping of `table`. Returns `None` if no column looks like an ID, or none like a
+    /// payload.
     pub fn of(table: &FoundOutbox) -> Option<Self> {
         let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
-        // A role gets the framework's column if there is one. Otherwise, a default name is preferred to another usual name.
+        // A role gets the framework's column if there is one. Otherwise, a default name is
+        // preferred to another usual name.
         let column = |role: Role| {
             let framework_roles = framework.map(|framework| framework.roles).unwrap_or_default();
             let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {
@@ -66,15 +71,19 @@ impl Guess {
     }
 }
 
-/// Whether each of `roles` has a column with a default name, which the relay finds without any configuration.
+/// Whether each of `roles` has a column with a default name, which the relay finds without any
+/// configuration.
 pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
     roles.iter().all(|role| default_column(table, *role).is_some())
 }
 
-/// Keeps the tables that are most likely outboxes. These are the first of the following groups that is not empty:
+/// Keeps the tables that are most likely outboxes. These are the first of the following groups that
+/// is not empty:
 ///
-/// 1. The tables that have the standard columns (ID, aggregate type, aggregate ID and payload) under their default names.
-/// 2. The [mappable](is_mappable) tables. If there are any, the default table `public.outbox` is kept too.
+/// 1. The tables that have the standard columns (ID, aggregate type, aggregate ID and payload)
+///    under their default names.
+/// 2. The [mappable](is_mappable) tables. If there are any, the default table `public.outbox` is
+///    kept too.
 /// 3. The tables with "outbox" in their name.
 pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
     let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD_ROLES));
@@ -87,16 +96,17 @@ pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
     tables.into_iter().filter(is_likeliest).collect()
 }
 
-/// Returns the column names by which the catalog is searched for candidates. Every table that [`likeliest_outboxes`] can
-/// choose has one of them, or has "outbox" in its name.
+/// Returns the column names by which the catalog is searched for candidates. Every table that
+/// [`likeliest_outboxes`] can choose has one of them, or has "outbox" in its name.
 pub(super) fn candidate_columns() -> Vec<&'static str> {
-    // A framework's table has all of its identifying columns, so searching for the first is enough. `aggregateid` finds
-    // the tables with the standard columns.
+    // A framework's table has all of its identifying columns, so searching for the first is enough.
+    // `aggregateid` finds the tables with the standard columns.
     let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.identifying_columns.first().copied());
     of_frameworks.chain(["aggregateid"]).collect()
 }
 
-/// Whether a mapping can be guessed, and the table's name, its columns or a framework identify it as an outbox.
+/// Whether a mapping can be guessed, and the table's name, its columns or a framework identify it
+/// as an outbox.
 fn is_mappable(table: &FoundOutbox) -> bool {
     let has_role = |role: &Role| find_column(table, &normalize(role.name())).is_some();
     let is_outbox = is_named_outbox(table) || super::STANDARD_ROLES.iter().all(has_role);
@@ -107,7 +117,8 @@ fn is_named_outbox(table: &FoundOutbox) -> bool {
     normalize(&table.name.table).contains("outbox")
 }
 
-/// Whether `table` has the columns of the framework's outbox, and also its name if the framework has a fixed one.
+/// Whether `table` has the columns of the framework's outbox, and also its name if the framework
+/// has a fixed one.
 fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
     let role_columns = framework.roles.iter().map(|(_, column)| column);
     let mut columns = framework.identifying_columns.iter().chain(role_columns);
@@ -115,7 +126,8 @@ fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
         && columns.all(|name| find_column(table, name).is_some())
 }
 
-/// Returns the usual names of the column for `role`: normalized, separated by spaces, and the likeliest first.
+/// Returns the usual names of the column for `role`: normalized, separated by spaces, and the
+/// likeliest first.
 const fn usual_column_names(role: Role) -> &'static str {
     match role {
         Role::Id => "id eventid messageid uuid",
@@ -128,12 +140,14 @@ const fn usual_column_names(role: Role) -> &'static str {
     }
 }
 
-/// Returns the column that has `role` without any configuration, because it has exactly a default name.
+/// Returns the column that has `role` without any configuration, because it has exactly a default
+/// name.
 fn default_column(table: &FoundOutbox, role: Role) -> Option<&str> {
     role.default_columns().into_iter().find(|name| table.columns.iter().any(|it| it == name))
 }
 
-/// Tries the normalized, space-separated `names` in order, and returns the first column of `table` that matches one.
+/// Tries the normalized, space-separated `names` in order, and returns the first column of `table`
+/// that matches one.
 fn find_column<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
     let column = |name: &str| table.columns.iter().find(|it| normalize(it) == name);
     names.split(' ').find_map(column).map(String::as_str)
@@ -168,7 +182,8 @@ mod tests {
         let standard = table("events", "id aggregatetype aggregateid payload");
         let camel = table("Events", "Id AggregateType aggregateId Payload");
         let named = table("OutboxMessages", "Id Type Content");
-        // This table has "outbox" in its name, but is not mappable, because it has no ID or payload column.
+        // This table has "outbox" in its name, but is not mappable, because it has no ID or payload
+        // column.
         let state = table("OutboxState", "OutboxId LockId");
         // This table has the columns of the CAP framework's outbox, but not its name, `published`.
         let other = table("received", "Id Name Content Retries StatusName");
@@ -179,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_column_with_a_default_name_keeps_its_role() {
-        // Each role has two candidates, of which `id`, `type` and `payload` are exact default names.
+        // Each role has two candidates, of which `id`, `type` and `payload` are exact default
+        // names.
         let guess = Guess::of(&table("outbox", "Id id EventType type body payload")).unwrap();
         let columns: Vec<_> = guess.roles.iter().map(|(_, column)| column).collect();
         assert_eq!(columns, ["id", "type", "payload"]);

@@ -1,8 +1,10 @@
-//! Implements `pgoutbox drop --trial`, which removes what `run --url` created, without a configuration file.
+//! Implements `pgoutbox drop --trial`, which removes what `run --url` created, without a
+//! configuration file.
 //!
-//! A user may run this command long after the trial, when a production relay has taken the same name, such as `pgoutbox`.
-//! It therefore removes only a relay that is known to be a trial. The *deployment* in a relay's stored state records whether it is
-//! a trial, has a configuration file, or is of unknown origin.
+//! A user may run this command long after the trial, when a production relay has taken the same
+//! name, such as `pgoutbox`. It therefore removes only a relay that is known to be a trial. The
+//! *deployment* in a relay's stored state records whether it is a trial, has a configuration file,
+//! or is of unknown origin.
 
 use super::{DropOptions, DropPlan, TrialDrop, connection};
 use crate::admin::trial::describe_relay;
@@ -15,8 +17,8 @@ use crate::postgres::store::{NamedRelay, StoredState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-/// Plans the removal of the trial whose slot is named `slot`. If that is `None`, the trial used a temporary slot, and only
-/// the publication that it created is removed.
+/// Plans the removal of the trial whose slot is named `slot`. If that is `None`, the trial used a
+/// temporary slot, and only the publication that it created is removed.
 pub async fn plan_trial(
     url: &Secret,
     slot: Option<String>,
@@ -37,7 +39,8 @@ pub async fn plan_trial(
         slotless_trial.limit_to_trial_objects();
         let steps = Vec::from_iter(slotless_trial.publication_step(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
-        // Without a slot, there is no need for a second SQL session to drop it, and no undelivered event that could prevent the drop.
+        // Without a slot, there is no need for a second SQL session to drop it, and no undelivered
+        // event that could prevent the drop.
         return Ok(DropPlan {
             session,
             slot_session: None,
@@ -62,7 +65,8 @@ pub async fn plan_trial(
         // state nor a slot. The plan then knows the publication only from the configuration, so
         // that is changed to describe an unsharded relay with the slot `name`.
         NamedRelay::Absent if !has_slot_in_this_database(&session, &name).await? => {
-            // `for_shard` derives the slot's name from `set_name`. Without shards, the two names are the same.
+            // `for_shard` derives the slot's name from `set_name`. Without shards, the two names
+            // are the same.
             config.source.sharding.set_name = Some(name.clone());
             config.source = config.source.for_shard(Shard::UNSHARDED);
         }
@@ -75,7 +79,8 @@ pub async fn plan_trial(
 }
 
 async fn has_slot_in_this_database(session: &SqlSession, name: &str) -> Result<bool, Failure> {
-    // Slots are visible throughout the server. `is_here` says that this one belongs to the connected database.
+    // Slots are visible throughout the server. `is_here` says that this one belongs to the
+    // connected database.
     Ok(slot::describe(session, name).await?.is_some_and(|found_slot| found_slot.is_here))
 }
 
@@ -88,7 +93,8 @@ fn default_config(url: &Secret) -> Result<Config<PostgresConfig>, Failure> {
     config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))
 }
 
-/// Builds the failure for a relay that is not recorded as a trial. Its fix shows how to drop it with a configuration file.
+/// Builds the failure for a relay that is not recorded as a trial. Its fix shows how to drop it
+/// with a configuration file.
 fn not_a_trial(name: &str, stored: &StoredState, deployment: &Deployment, url: &str) -> Failure {
     let message = format!(
         "nothing was dropped, because it is not known to be a trial: {}",

@@ -1,4 +1,5 @@
-//! Converts the options of Confluent's or Apicurio's AvroConverter into a route's `avro` settings, for `pgoutbox import`.
+//! Converts the options of Confluent's or Apicurio's AvroConverter into a route's `avro` settings,
+//! for `pgoutbox import`.
 //!
 //! Debezium configures the key's and the value's converter separately. pgoutbox has a subject for
 //! each, but one registry and one *framing*, which is the way a record carries its schema ID.
@@ -54,13 +55,15 @@ struct AvroConverter<'a> {
     connector: &'a DebeziumConnector,
     /// Either `key` or `value`.
     part: &'static str,
-    /// The option that names the converter's class, such as `value.converter`. It is the prefix of the converter's options.
+    /// The option that names the converter's class, such as `value.converter`. It is the prefix of
+    /// the converter's options.
     class_option: String,
     is_kafka: bool,
 }
 
 impl AvroConverter<'_> {
-    /// Returns the converter's option `name`, or else `format.NAME`, which Debezium Server applies to all parts.
+    /// Returns the converter's option `name`, or else `format.NAME`, which Debezium Server applies
+    /// to all parts.
     fn converter_option(&self, name: &str) -> Option<&Setting> {
         self.connector
             .first_of(&[&format!("{}.{name}", self.class_option), &format!("format.{name}")])
@@ -70,7 +73,8 @@ impl AvroConverter<'_> {
         self.converter_option(&format!("apicurio.registry.{name}"))
     }
 
-    /// Returns the settings that the key and the value must share: the registry, and for Apicurio the group and the framing.
+    /// Returns the settings that the key and the value must share: the registry, and for Apicurio
+    /// the group and the framing.
     fn shared_settings(&self) -> Mapping {
         let class = self.connector.get(&self.class_option).map_or("", |it| &it.value);
         let is_confluent = self.apicurio_option("url").is_none() && !class.contains("apicurio");
@@ -92,7 +96,8 @@ impl AvroConverter<'_> {
             );
         }
 
-        // pgoutbox uses version 2 of Apicurio's API. A URL whose path may be inside a variable is left unchanged.
+        // pgoutbox uses version 2 of Apicurio's API. A URL whose path may be inside a variable is
+        // left unchanged.
         let base_url = match url.split_once("/apis/") {
             Some((base, _)) => Some(base),
             None if url.contains('$') => None,
@@ -105,8 +110,9 @@ impl AvroConverter<'_> {
             settings.set("group", reference::translate_value(&group.value, "SCHEMA_GROUP").text);
         }
 
-        // Apicurio has two IDs for a schema: the global ID of its version, and the ID of its content. By default, Apicurio 2 sends
-        // the global ID in headers. Apicurio 3 sends the content ID in 4 bytes before the data, which is Confluent's framing.
+        // Apicurio has two IDs for a schema: the global ID of its version, and the ID of its
+        // content. By default, Apicurio 2 sends the global ID in headers. Apicurio 3 sends
+        // the content ID in 4 bytes before the data, which is Confluent's framing.
         let has_headers = self.apicurio_option("headers.enabled").map_or(!is_v3, Setting::is_true);
         let has_4_byte_id = self.apicurio_option("as-confluent").is_some_and(Setting::is_true)
             || self.apicurio_option("id-handler").map_or(is_v3, |it| it.value.contains("4Byte"));
@@ -138,7 +144,8 @@ impl AvroConverter<'_> {
         settings
     }
 
-    /// Returns the `registry` setting: the URL alone, or a mapping with environment variables in place of the credentials.
+    /// Returns the `registry` setting: the URL alone, or a mapping with environment variables in
+    /// place of the credentials.
     fn registry_setting(&self, url: &str) -> Node {
         let without_login = url.split_once("://").and_then(|(scheme, rest)| {
             let (_login, address) = rest.rsplit_once('@')?;
@@ -195,8 +202,9 @@ impl AvroConverter<'_> {
             self.connector.record_encoding_assumption(format!("Assumed that every {} has the subject in `{variable}`. Write one route per subject otherwise.", self.part));
             subject.set("subject", format!("${{env:{variable}}}"));
         } else if self.part == "key" || !router.value_is_struct() {
-            // A key has the same schema in every topic, and so does a value that is just the payload column. Apicurio's converter
-            // registers such a schema only for the first topic. With `shared`, a topic without a subject uses the other topics' schema.
+            // A key has the same schema in every topic, and so does a value that is just the
+            // payload column. Apicurio's converter registers such a schema only for the
+            // first topic. With `shared`, a topic without a subject uses the other topics' schema.
             subject.set("shared", "true");
         }
 
@@ -207,7 +215,8 @@ impl AvroConverter<'_> {
             .apicurio_option("artifact.version")
             .map(|it| &*it.value)
             .filter(|it| it.parse::<std::num::NonZeroU32>().is_ok());
-        // A key's version is fixed, because a new schema ID could change the key's bytes, and with them its partition.
+        // A key's version is fixed, because a new schema ID could change the key's bytes, and with
+        // them its partition.
         let default_version = if self.part == "key" { "1" } else { "latest" };
         subject.set("version", version.unwrap_or(default_version));
         subject

@@ -1,5 +1,6 @@
-//! Chooses which connector `pgoutbox import` converts, and which Kafka Connect worker it runs on, when a file has several.
-//! An ambiguous choice is an error that tells the user which flag resolves it.
+//! Chooses which connector `pgoutbox import` converts, and which Kafka Connect worker it runs on,
+//! when a file has several. An ambiguous choice is an error that tells the user which flag resolves
+//! it.
 
 use std::collections::HashMap;
 
@@ -14,10 +15,11 @@ const MAX_LISTED_ITEMS: usize = 20;
 
 const EXPORT_FIX: &str = "import the output of `curl HOST:8083/connectors/NAME`";
 
-/// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to import.
+/// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to
+/// import.
 ///
-/// `wanted` is the value of `--connector`: a name, or a number that counts from 1. Without it, the file must have only one
-/// connector, or only one outbox connector for PostgreSQL.
+/// `wanted` is the value of `--connector`: a name, or a number that counts from 1. Without it, the
+/// file must have only one connector, or only one outbox connector for PostgreSQL.
 pub(super) fn choose_connector(
     contents: &mut FileContents,
     text: &str,
@@ -56,8 +58,9 @@ pub(super) fn choose_connector(
     Ok(chosen)
 }
 
-/// Returns the connector's worker, or `None` if there is none. `cluster` is the name of the Strimzi `KafkaConnect` that
-/// the connector refers to, if any. Fails if several workers would give the connector different options.
+/// Returns the connector's worker, or `None` if there is none. `cluster` is the name of the Strimzi
+/// `KafkaConnect` that the connector refers to, if any. Fails if several workers would give the
+/// connector different options.
 pub(super) fn choose_worker(
     mut all: Vec<Worker>,
     cluster: Option<&str>,
@@ -66,8 +69,8 @@ pub(super) fn choose_worker(
         all.retain(|worker| worker.name.is_none() || worker.name.as_deref() == cluster);
     }
 
-    // Only the options that a connector inherits are compared, because the workers of one cluster differ in others, such as
-    // their addresses.
+    // Only the options that a connector inherits are compared, because the workers of one cluster
+    // differ in others, such as their addresses.
     let inherited = |worker: &Worker| {
         let mut options = Options::default();
         worker.copy_inherited_options_to(&mut options);
@@ -84,8 +87,9 @@ pub(super) fn choose_worker(
     Ok(Some(last))
 }
 
-/// Removes duplicate connectors, and keeps the file's order. A script often has a connector once to create it and once
-/// to update it. Connectors with equal options are distinct only if they have different names.
+/// Removes duplicate connectors, and keeps the file's order. A script often has a connector once to
+/// create it and once to update it. Connectors with equal options are distinct only if they have
+/// different names.
 fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     // Named connectors come first, so that an unnamed duplicate is the one that is removed.
     let mut order: Vec<(usize, &Candidate)> = all.iter().enumerate().collect();
@@ -110,7 +114,8 @@ fn name(candidate: &Candidate) -> Option<&str> {
     candidate.options.value("name")
 }
 
-/// Builds the error for a choice that matches no connector or several. It lists the file's connectors.
+/// Builds the error for a choice that matches no connector or several. It lists the file's
+/// connectors.
 fn no_unique_match_error(
     all: &[Candidate],
     wanted: Option<&str>,
@@ -153,8 +158,9 @@ fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
     let is_commented = mentions.peek().is_some()
         && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
 
-    // Kafka Connect's REST API has `error_code` in an error and `worker_id` in a status, and lists connectors as `["name", …]`.
-    // `server_environments` are Debezium Server's environment variables that were found without a connector class.
+    // Kafka Connect's REST API has `error_code` in an error and `worker_id` in a status, and lists
+    // connectors as `["name", …]`. `server_environments` are Debezium Server's environment
+    // variables that were found without a connector class.
     let cause = if text.trim().is_empty() {
         "the input is empty".to_owned()
     } else if text.contains("\"error_code\"") {

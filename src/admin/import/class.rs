@@ -1,7 +1,7 @@
 //! Recognizes the Java classes that a connector names, for `pgoutbox import`.
 //!
-//! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This module replaces them
-//! with the full class names, which the rest of the import compares against.
+//! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This
+//! module replaces them with the full class names, which the rest of the import compares against.
 
 use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
@@ -11,8 +11,8 @@ const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
 const FIELD_VALUE_PREDICATE: &str = "io.debezium.transforms.predicates.FieldValueMatches";
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 
-/// The `suffix` argument of [`is_alias`] for a transform or a predicate. An alias may shorten `JsonConverter` to `Json`, but
-/// their class names have no such common ending.
+/// The `suffix` argument of [`is_alias`] for a transform or a predicate. An alias may shorten
+/// `JsonConverter` to `Json`, but their class names have no such common ending.
 const NO_SUFFIX: &str = "";
 
 const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
@@ -21,8 +21,9 @@ const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdc
 const TRANSFORMS: [&str; 2] =
     [ROUTER, "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent"];
 
-/// Each entry has a converter's short name, its class, and the value of `schemas.enable` that the name implies. Flags
-/// such as `--key-converter` and Confluent Cloud's format options use these names.
+/// Each entry has a converter's short name, its class, and the value of `schemas.enable` that the
+/// name implies. Flags such as `--key-converter` and Confluent Cloud's format options use these
+/// names.
 const CONVERTER_SHORT_NAMES: [(&str, &str, Option<&str>); 8] = [
     ("string", STRING_CONVERTER, None),
     ("json", JSON_CONVERTER, Some("false")),
@@ -114,7 +115,8 @@ pub(super) fn add_cloud_options(options: &mut Options) {
     let read = |options: &Options, name: &str| {
         options.find(name).inspect(|it| it.is_read.set(true)).map(|it| it.value.clone())
     };
-    // Each format option selects a converter, unless the connector names one itself. An unknown format is kept as a class name.
+    // Each format option selects a converter, unless the connector names one itself. An unknown
+    // format is kept as a class name.
     for (format, name) in
         [("output.key.format", "key.converter"), ("output.data.format", "value.converter")]
     {
@@ -152,8 +154,8 @@ fn is_postgres(class: &str) -> bool {
     is_alias(class, CONNECTOR, "Connector") || CONFLUENT_CLOUD_CONNECTORS.contains(&class)
 }
 
-/// Whether `name` refers to `class`. Kafka Connect accepts a class without its package, and then also without the
-/// `suffix` of its kind, such as `Converter`. The suffix is empty for transforms.
+/// Whether `name` refers to `class`. Kafka Connect accepts a class without its package, and then
+/// also without the `suffix` of its kind, such as `Converter`. The suffix is empty for transforms.
 fn is_alias(name: &str, class: &str, suffix: &str) -> bool {
     let simple = class.rsplit('.').next().unwrap_or(class);
     name == class || name == simple || simple.strip_suffix(suffix) == Some(name)

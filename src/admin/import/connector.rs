@@ -1,4 +1,5 @@
-//! Gives the steps of `pgoutbox import` access to a connector's options, and collects their notes for the summary.
+//! Gives the steps of `pgoutbox import` access to a connector's options, and collects their notes
+//! for the summary.
 
 use std::cell::RefCell;
 
@@ -7,7 +8,8 @@ use super::options::Options;
 pub(super) use super::options::Setting;
 use super::summary::Summary;
 
-/// A connector's effective options, which include those from its Kafka Connect worker and from command-line flags.
+/// A connector's effective options, which include those from its Kafka Connect worker and from
+/// command-line flags.
 #[derive(Debug)]
 pub(super) struct DebeziumConnector {
     options: Options,
@@ -49,7 +51,8 @@ impl DebeziumConnector {
         self.get_even_if_empty(name).filter(|setting| !setting.value.is_empty())
     }
 
-    /// Returns the first of these options that has a value. `names` are alternative names of one option.
+    /// Returns the first of these options that has a value. `names` are alternative names of one
+    /// option.
     pub(super) fn first_of(&self, names: &[&str]) -> Option<&Setting> {
         // Every name is looked up, so that all of them are flagged as read.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();

@@ -1,4 +1,5 @@
-//! Builds a route's `converters` setting from the connector's converters and type handling modes, for `pgoutbox import`.
+//! Builds a route's `converters` setting from the connector's converters and type handling modes,
+//! for `pgoutbox import`.
 //!
 //! Encodings that pgoutbox cannot reproduce are recorded as differences.
 
@@ -21,8 +22,8 @@ pub(super) enum Encoding {
     Unsupported(String),
 }
 
-/// Debezium's options that change how column values are encoded, each with the modes that pgoutbox supports. The first
-/// mode is the default.
+/// Debezium's options that change how column values are encoded, each with the modes that pgoutbox
+/// supports. The first mode is the default.
 const SUPPORTED_MODES: [(&str, &[&str]); 6] = [
     ("time.precision.mode", &["adaptive", "adaptive_time_microseconds", "connect"]),
     ("decimal.handling.mode", &["precise", "double", "string"]),
@@ -42,8 +43,9 @@ fn converter_option(connector: &DebeziumConnector, part: &str) -> String {
     }
 }
 
-/// Returns the name of the option that selects the *delegate* of `part`, or `None` if it has no delegate. A binary
-/// converter sends bytes unchanged, and passes all other values to its delegate converter.
+/// Returns the name of the option that selects the *delegate* of `part`, or `None` if it has no
+/// delegate. A binary converter sends bytes unchanged, and passes all other values to its delegate
+/// converter.
 fn delegate_option(connector: &DebeziumConnector, part: &str) -> Option<String> {
     let option = converter_option(connector, part);
     let class = &connector.get(&option)?.value;
@@ -62,8 +64,9 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
         return encoding_of(connector, part, converter_option(connector, part));
     };
     match encoding_of(connector, part, delegate.clone()) {
-        // A binary converter with such a delegate usually means that the application has serialized the payload into a `bytea`, which
-        // never reaches the delegate. pgoutbox's string converter also sends a `bytea` unchanged.
+        // A binary converter with such a delegate usually means that the application has serialized
+        // the payload into a `bytea`, which never reaches the delegate. pgoutbox's string
+        // converter also sends a `bytea` unchanged.
         Encoding::Avro(_) | Encoding::Unsupported(_) if part == "value" => {
             connector.record_encoding_assumption(format!(
                 "Assumed a `bytea` payload, which bypasses the delegate converter. To confirm that, pass `--set {delegate}=`. \
@@ -75,13 +78,15 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
     }
 }
 
-/// Returns the encoding of the converter that `option` selects, or of the default converter if it is not set.
+/// Returns the encoding of the converter that `option` selects, or of the default converter if it
+/// is not set.
 fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Encoding {
     let is_debezium_server = connector.get("sink.type").is_some();
     let converter_options = connector.read_with_prefix(&format!("{option}."));
     let is_utf8 = |setting: &Setting| setting.value.replace('-', "").eq_ignore_ascii_case("utf8");
     for (name, setting) in &converter_options {
-        // An option such as `converter.encoding` names a character set. Avro's encoding options choose a wire format instead.
+        // An option such as `converter.encoding` names a character set. Avro's encoding options
+        // choose a wire format instead.
         let selects_charset = name.ends_with("encoding") && !name.contains("avro");
         if selects_charset && !is_utf8(setting) {
             connector.record_difference(
@@ -111,8 +116,8 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
         }
     };
 
-    // Kafka Connect uses class names, and Debezium Server the lowercase names. pgoutbox's string converter sends a `bytea`
-    // unchanged, so it also replaces the binary converters.
+    // Kafka Connect uses class names, and Debezium Server the lowercase names. pgoutbox's string
+    // converter sends a `bytea` unchanged, so it also replaces the binary converters.
     Encoding::Supported(match name.rsplit('.').next().unwrap_or(name) {
         "SimpleHeaderConverter" if part == "header" => Converter::Simple,
         "StringConverter" | "simplestring" | "binary" => Converter::String,
@@ -132,7 +137,8 @@ pub(super) fn converters(
     is_kafka: bool,
 ) -> Mapping {
     let mut converters = Mapping::default();
-    // Each entry has the part, its key in `converters`, and the warning for an unsupported converter.
+    // Each entry has the part, its key in `converters`, and the warning for an unsupported
+    // converter.
     let parts = [
         (
             "key",
@@ -161,8 +167,8 @@ pub(super) fn converters(
         }
     }
 
-    // A binary converter with a JSON delegate sends a `bytea` unchanged, and everything else as JSON. pgoutbox does the same for
-    // the parts that `raw_bytes` lists.
+    // A binary converter with a JSON delegate sends a `bytea` unchanged, and everything else as
+    // JSON. pgoutbox does the same for the parts that `raw_bytes` lists.
     let is_raw = |part: &&str| {
         delegate_option(connector, part).is_some()
             && matches!(encoding(connector, part), Encoding::Supported(it) if it.is_json())
@@ -178,8 +184,9 @@ pub(super) fn converters(
         }
         Encoding::Avro(_) if router.value_is_struct() => {
             add_value_settings(connector, router, Converter::Json, &mut converters);
-            // Debezium's default mode, `precise`, writes decimals in Base64, which the Avro encoder could mistake for digits.
-            // They are therefore passed to the encoder as strings.
+            // Debezium's default mode, `precise`, writes decimals in Base64, which the Avro encoder
+            // could mistake for digits. They are therefore passed to the encoder as
+            // strings.
             let has_precise_decimals = connector.get("decimal.handling.mode").is_none_or(|mode| {
                 !["double", "string"].contains(&&*mode.value.to_ascii_lowercase())
             });
@@ -191,7 +198,8 @@ pub(super) fn converters(
     }
     add_type_modes(connector, &mut converters);
 
-    // The import cannot see column types. It only knows that Debezium's standard column `type` is text.
+    // The import cannot see column types. It only knows that Debezium's standard column `type` is
+    // text.
     let sends_column_of_unknown_type = router
         .placements
         .iter()
@@ -215,7 +223,8 @@ pub(super) fn converters(
     converters
 }
 
-/// Adds the settings for an envelope and for an expanded payload, which is sent as a JSON structure instead of a string.
+/// Adds the settings for an envelope and for an expanded payload, which is sent as a JSON structure
+/// instead of a string.
 fn add_value_settings(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -234,8 +243,9 @@ fn add_value_settings(
 
     if is_expanded {
         converters.set("expand_payload", "true");
-        // Debezium drops the members that are `null` or `[]` if their `behavior` is `ignore`, the default. For a connector that reads
-        // logical messages, the import always keeps them, and reports that as a difference below.
+        // Debezium drops the members that are `null` or `[]` if their `behavior` is `ignore`, the
+        // default. For a connector that reads logical messages, the import always keeps
+        // them, and reports that as a difference below.
         for (option, key) in [("null", "keep_nulls"), ("empty.array", "keep_empty_arrays")] {
             let behavior = router.get(&format!("table.json.payload.{option}.behavior"));
             let keeps = behavior
@@ -266,7 +276,8 @@ fn add_value_settings(
         )
         .text;
         let aggregate_type = router.role_template(Role::AggregateType);
-        // This template reproduces Debezium's name for the envelope's schema. `${@table}` expands to `schema.table`.
+        // This template reproduces Debezium's name for the envelope's schema. `${@table}` expands
+        // to `schema.table`.
         converters.set("schema_name", format!("{prefix}.${{@table}}.{aggregate_type}.Value"));
         if router.get("table.field.event.schema.version").is_some() {
             connector.record_difference(
@@ -277,7 +288,8 @@ fn add_value_settings(
     }
 }
 
-/// Adds the time and decimal modes that differ from the default, and records each unsupported mode as a difference.
+/// Adds the time and decimal modes that differ from the default, and records each unsupported mode
+/// as a difference.
 fn add_type_modes(connector: &DebeziumConnector, converters: &mut Mapping) {
     for (option, supported) in SUPPORTED_MODES {
         let Some(setting) = connector.get(option) else { continue };

@@ -1,9 +1,11 @@
-//! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No password is copied into it.
+//! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No
+//! password is copied into it.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::reference::{ImportedValue, secret_reference, translate_for_url, variable_for};
 
-/// The parameters that both the JDBC driver and libpq have, as pairs of the JDBC name and the libpq name.
+/// The parameters that both the JDBC driver and libpq have, as pairs of the JDBC name and the libpq
+/// name.
 const PARAMETERS: [(&str, &str); 5] = [
     ("sslrootcert", "sslrootcert"),
     ("sslcert", "sslcert"),
@@ -12,7 +14,8 @@ const PARAMETERS: [(&str, &str); 5] = [
     ("sslNegotiation", "sslnegotiation"),
 ];
 
-/// Returns a URL of the form `postgres://USER@HOST:PORT/DATABASE?…`, with the comments to write above it.
+/// Returns a URL of the form `postgres://USER@HOST:PORT/DATABASE?…`, with the comments to write
+/// above it.
 pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
     let mut notes = Vec::new();
     let mut part = |option: &str, variable: &str, default: &str| {
@@ -80,12 +83,14 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, ImportedValue
 
     for (jdbc_name, libpq_name) in PARAMETERS {
         let Some(setting) = get(jdbc_name) else { continue };
-        // The JDBC driver ignores the root certificate with `prefer` and `allow`, whereas libpq would verify the server.
+        // The JDBC driver ignores the root certificate with `prefer` and `allow`, whereas libpq
+        // would verify the server.
         if jdbc_name == "sslrootcert" && mode.is_none_or(|mode| mode.eq_ignore_ascii_case("allow"))
         {
             continue;
         }
-        // `variable_for` gives `PG_SSLCERT`, for example. Removing the first underscore gives libpq's spelling, `PGSSLCERT`.
+        // `variable_for` gives `PG_SSLCERT`, for example. Removing the first underscore gives
+        // libpq's spelling, `PGSSLCERT`.
         let variable = variable_for("PG", libpq_name).replacen('_', "", 1);
         let unescaped_chars = "/";
         let mut value = translate_for_url(&setting.value, &variable, unescaped_chars);

@@ -1,5 +1,6 @@
-//! Classifies the ways in which consumers may see different records after a migration from Debezium.
-//! `pgoutbox import --strict` fails on any such difference, unless `--accept` names its kind.
+//! Classifies the ways in which consumers may see different records after a migration from
+//! Debezium. `pgoutbox import --strict` fails on any such difference, unless `--accept` names its
+//! kind.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DifferenceKind {
@@ -17,13 +18,15 @@ pub(crate) enum DifferenceKind {
     Encoding,
     /// The schema of the object that wraps the payload has no version.
     Envelope,
-    /// A payload that is expanded into a JSON structure differs in details, such as the rounding of numbers.
+    /// A payload that is expanded into a JSON structure differs in details, such as the rounding of
+    /// numbers.
     ExpandedPayload,
     /// The headers have a different order.
     HeaderOrder,
     /// The producer's Java interceptors and custom serializers do not run.
     Interceptors,
-    /// Keys move to other partitions, because the connector does not use Kafka's default partitioning.
+    /// Keys move to other partitions, because the connector does not use Kafka's default
+    /// partitioning.
     Partitioning,
     /// A header or field that the connector adds twice is sent only once.
     Placement,

@@ -1,5 +1,5 @@
-//! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which columns it uses, and
-//! where in the record it puts them.
+//! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which
+//! columns it uses, and where in the record it puts them.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::regex_router::RegexRouter;
@@ -11,7 +11,8 @@ const EVENT_ROUTER_CLASS: &str = "io.debezium.transforms.outbox.EventRouter";
 const MESSAGE_DECODER_CLASS: &str =
     "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
 
-/// The EventRouter option that names each role's column, followed by its name in older Debezium versions, if any.
+/// The EventRouter option that names each role's column, followed by its name in older Debezium
+/// versions, if any.
 const COLUMN_OPTIONS: [(Role, &[&str]); 4] = [
     (Role::Id, &["table.field.event.id"]),
     (Role::AggregateType, &["route.by.field"]),
@@ -51,7 +52,8 @@ pub(super) struct EventRouter<'a> {
     /// The column of each role. A role whose column has the role's own name is omitted.
     pub(super) columns: Vec<(Role, String)>,
     pub(super) placements: Vec<Placement>,
-    /// Whether the connector also decodes logical messages (`pg_logical_emit_message`) into events.
+    /// Whether the connector also decodes logical messages (`pg_logical_emit_message`) into
+    /// events.
     pub(super) reads_logical_messages: bool,
     /// Describes each transform that the import cannot convert, by its name and class.
     pub(super) unsupported_transforms: Vec<String>,
@@ -60,7 +62,8 @@ pub(super) struct EventRouter<'a> {
 }
 
 impl<'a> EventRouter<'a> {
-    /// Finds the EventRouter among the connector's transforms. Fails unless the connector reads PostgreSQL and has exactly one.
+    /// Finds the EventRouter among the connector's transforms. Fails unless the connector reads
+    /// PostgreSQL and has exactly one.
     pub(super) fn of(connector: &'a DebeziumConnector) -> Result<Self, ConfigError> {
         if let Some(class) = connector.get("connector.class")
             && class.value != POSTGRES_CONNECTOR_CLASS
@@ -79,7 +82,8 @@ impl<'a> EventRouter<'a> {
         let mut unsupported_transforms = Vec::new();
         let mut regex_router = None;
         for name in names {
-            // Only the first RegexRouter after the EventRouter can be imported. Any other is listed as unsupported below.
+            // Only the first RegexRouter after the EventRouter can be imported. Any other is listed
+            // as unsupported below.
             if prefix.is_some() && regex_router.is_none() {
                 regex_router = RegexRouter::of(connector, name);
                 if regex_router.is_some() {
@@ -123,7 +127,8 @@ impl<'a> EventRouter<'a> {
         self.connector.get(&format!("{}{name}", self.prefix))
     }
 
-    /// Returns the first of these options that has a value. `names` are alternative names of one option.
+    /// Returns the first of these options that has a value. `names` are alternative names of one
+    /// option.
     pub(super) fn first_of(&self, names: &[&str]) -> Option<&'a Setting> {
         // Every name is looked up, so that all of them are flagged as read.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
@@ -140,13 +145,15 @@ impl<'a> EventRouter<'a> {
         self.get(name).is_some_and(Setting::is_true)
     }
 
-    /// Returns `option` without the EventRouter's prefix, or `None` if it is not one of the EventRouter's options.
+    /// Returns `option` without the EventRouter's prefix, or `None` if it is not one of the
+    /// EventRouter's options.
     pub(super) fn strip_option_prefix<'n>(&self, option: &'n str) -> Option<&'n str> {
         option.strip_prefix(&self.prefix)
     }
 
-    /// Returns how a route refers to `column`. In a route, an unquoted name such as `id` means the role of that name. If this role
-    /// is mapped to a different column, the name is put in double quotes, so that it means the column.
+    /// Returns how a route refers to `column`. In a route, an unquoted name such as `id` means the
+    /// role of that name. If this role is mapped to a different column, the name is put in
+    /// double quotes, so that it means the column.
     pub(super) fn column_reference(&self, column: &str) -> String {
         let shadows_column =
             |(role, role_column): &(Role, String)| role.name() == column && role_column != column;
@@ -162,8 +169,8 @@ impl<'a> EventRouter<'a> {
         format!("${{{}}}", self.column_reference(column))
     }
 
-    /// Returns the route template that inserts the role's value. That is `${role}` if the role's column has a default name, and
-    /// otherwise `${column}`.
+    /// Returns the route template that inserts the role's value. That is `${role}` if the role's
+    /// column has a default name, and otherwise `${column}`.
     pub(super) fn role_template(&self, role: Role) -> String {
         let is_custom_column = |(known, column): &&(Role, String)| {
             *known == role && !role.default_columns().contains(&column.as_str())
@@ -176,8 +183,9 @@ impl<'a> EventRouter<'a> {
         column.unwrap_or_else(|| format!("${{{}}}", role.name()))
     }
 
-    /// Computes the field `columns`. Even Debezium's default names, such as `aggregateid`, are listed. Without that, pgoutbox would
-    /// prefer a column with the role's own name, such as `aggregate_id`, in a table that has both.
+    /// Computes the field `columns`. Even Debezium's default names, such as `aggregateid`, are
+    /// listed. Without that, pgoutbox would prefer a column with the role's own name, such as
+    /// `aggregate_id`, in a table that has both.
     fn read_columns(&self) -> Vec<(Role, String)> {
         let named = COLUMN_OPTIONS.iter().filter_map(|(role, options)| {
             let [role_name, debezium_default] = role.default_columns();

@@ -7,8 +7,10 @@
 //! other file is opened. The work for one file is limited by counting *items*: YAML or JSON values,
 //! words of a script, and lines.
 //!
-//! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of names and values.
-//! - `json` reads JSON, `tree` searches YAML and JSON documents, and `resource` recognizes the Kubernetes resources in them.
+//! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of
+//!   names and values.
+//! - `json` reads JSON, `tree` searches YAML and JSON documents, and `resource` recognizes the
+//!   Kubernetes resources in them.
 //! - `shell` splits a shell script into words, which `script` then searches.
 //! - `ksql` reads ksqlDB statements.
 //! - `prose` reads Markdown files, and the `.http` files of REST clients.
@@ -37,8 +39,8 @@ const MAX_DEPTH: usize = 5;
 /// The limit on the items that are read from one file, including its embedded texts.
 const MAX_ITEMS: usize = 200_000;
 
-/// The most items that are counted for an embedded text that fails to parse. It is a small share of [`MAX_ITEMS`], so that one
-/// large, malformed text does not make the whole file fail.
+/// The most items that are counted for an embedded text that fails to parse. It is a small share of
+/// [`MAX_ITEMS`], so that one large, malformed text does not make the whole file fail.
 const MAX_ITEMS_PER_UNREADABLE_TEXT: usize = MAX_ITEMS / 20;
 
 /// The limit on the total size of the embedded texts in one file.
@@ -78,7 +80,8 @@ pub(super) struct FileContents {
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) options: Options,
-    /// The name of the `KafkaConnect` resource that runs the connector, if it is deployed with the Strimzi operator.
+    /// The name of the `KafkaConnect` resource that runs the connector, if it is deployed with the
+    /// Strimzi operator.
     pub(super) cluster: Option<String>,
     /// The assumptions that were made while reading the connector.
     pub(super) assumptions: Vec<String>,
@@ -93,7 +96,8 @@ impl FileContents {
         Ok(contents)
     }
 
-    /// Detects the form of `text`, which begins on `line` of the file, and reads it. An unknown form is ignored.
+    /// Detects the form of `text`, which begins on `line` of the file, and reads it. An unknown
+    /// form is ignored.
     fn read(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
         let is_comment =
             |line: &&str| line.is_empty() || line.starts_with(['#', '!']) || line.starts_with("//");
@@ -120,8 +124,8 @@ impl FileContents {
         }
     }
 
-    /// Reads a text that is embedded in another form, and begins on `line` of the file. A syntax error is stored in
-    /// `unreadable`, so that it does not hide the file's other connectors.
+    /// Reads a text that is embedded in another form, and begins on `line` of the file. A syntax
+    /// error is stored in `unreadable`, so that it does not hide the file's other connectors.
     fn read_embedded(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
         if self.depth >= MAX_DEPTH || !MARKERS.iter().any(|marker| text.contains(marker)) {
             return Ok(());
@@ -132,7 +136,8 @@ impl FileContents {
         let read = self.read(text, line);
         self.depth -= 1;
         if let Err(error) = read {
-            // It is unknown how many values the parser built before it failed, so each byte of the text counts as one item.
+            // It is unknown how many values the parser built before it failed, so each byte of the
+            // text counts as one item.
             self.count_towards_limits(text.len().min(MAX_ITEMS_PER_UNREADABLE_TEXT))?;
             self.unreadable.push(error);
         }

@@ -6,7 +6,8 @@ use crate::config::scalars;
 /// A shorter password could appear in the output by chance, as a part of another word.
 const MIN_CHECKED_PASSWORD_BYTES: usize = 8;
 
-/// Imports arbitrary bytes. The import must either fail, or produce valid YAML that does not contain the database password.
+/// Imports arbitrary bytes. The import must either fail, or produce valid YAML that does not
+/// contain the database password.
 pub fn debezium(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
@@ -15,7 +16,8 @@ pub fn debezium(bytes: &[u8]) {
 
     let connector = request.connector().expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);
-    // A variable reference is not a secret, and text that also occurs elsewhere in the input may be copied from there.
+    // A variable reference is not a secret, and text that also occurs elsewhere in the input may be
+    // copied from there.
     if password.len() >= MIN_CHECKED_PASSWORD_BYTES
         && !password.contains('$')
         && text.matches(password).count() == 1

@@ -1,4 +1,5 @@
-//! Builds a `kafka` sink from the properties of the connector's Java producer, for `pgoutbox import`.
+//! Builds a `kafka` sink from the properties of the connector's Java producer, for `pgoutbox
+//! import`.
 
 mod login;
 mod certificates;
@@ -83,8 +84,9 @@ fn brokers(producer: Producer<'_>) -> ImportedValue {
             notes: vec![note.to_owned()],
         };
     };
-    // The Java client ignores the listener name in `PLAINTEXT://kafka:9092`, so it is removed. If there is a `$` before the `://`,
-    // that text belongs to a reference, which must stay intact.
+    // The Java client ignores the listener name in `PLAINTEXT://kafka:9092`, so it is removed. If
+    // there is a `$` before the `://`, that text belongs to a reference, which must stay
+    // intact.
     let brokers = setting.items().map(|broker| match broker.split_once("://") {
         Some((listener, address)) if !listener.contains('$') => address,
         _ => broker,
@@ -123,7 +125,8 @@ fn report_plugins(producer: Producer<'_>) {
     }
 }
 
-/// Converts Kafka Connect's defaults for new topics to the sink's `create_topics`. Returns `None` if there are none.
+/// Converts Kafka Connect's defaults for new topics to the sink's `create_topics`. Returns `None`
+/// if there are none.
 fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
     let mut topics = Mapping::default();
     let mut config = Mapping::default();

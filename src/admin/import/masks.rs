@@ -1,7 +1,7 @@
 //! Stops `pgoutbox import` if the connector masks, truncates or excludes a column of its events.
 //!
-//! Debezium applies these `column.…` options before the EventRouter sees the row. pgoutbox has no equivalent, and would
-//! send the original value.
+//! Debezium applies these `column.…` options before the EventRouter sees the row. pgoutbox has no
+//! equivalent, and would send the original value.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
@@ -31,8 +31,9 @@ pub(super) fn reject_masked_columns(
 
     let mut count = 0;
     for (name, setting) in connector.read_with_prefix("column.") {
-        // An include list hides the columns that it does not match. The other options affect those that they match.
-        // An include list is checked only against the additional columns: a working connector already includes the roles' columns.
+        // An include list hides the columns that it does not match. The other options affect those
+        // that they match. An include list is checked only against the additional columns:
+        // a working connector already includes the roles' columns.
         let (verb, columns, hides_matching_columns) = match name.split('.').next() {
             Some("mask") => ("masks", &sent_columns, true),
             Some("truncate") => ("truncates", &sent_columns, true),
@@ -66,8 +67,8 @@ pub(super) fn reject_masked_columns(
     Ok(())
 }
 
-/// Returns a function that tells whether the setting's patterns can match a given column of an outbox table. Fails
-/// with the reason if a pattern is invalid.
+/// Returns a function that tells whether the setting's patterns can match a given column of an
+/// outbox table. Fails with the reason if a pattern is invalid.
 fn matcher<'a>(
     setting: &'a Setting,
     tables: &Tables,
@@ -75,8 +76,9 @@ fn matcher<'a>(
     // Debezium matches its patterns against the whole of `schema.table.column`, and ignores case.
     let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
-    // The full column name is unknown if the import had to guess the table, or if the table's name has a wildcard or a `${…}`
-    // variable. To be safe, any pattern that contains the column's name then counts as a match.
+    // The full column name is unknown if the import had to guess the table, or if the table's name
+    // has a wildcard or a `${…}` variable. To be safe, any pattern that contains the column's
+    // name then counts as a match.
     let has_uncertain_tables =
         tables.is_guessed || tables.outbox.iter().any(|name| name.contains(['*', '{']));
     let tables: Vec<String> = tables.outbox.iter().map(|name| unquoted_lowercase(name)).collect();

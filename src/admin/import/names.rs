@@ -1,7 +1,8 @@
-//! Expands one of Debezium's regular expressions into the names that it matches, for `pgoutbox import`.
+//! Expands one of Debezium's regular expressions into the names that it matches, for `pgoutbox
+//! import`.
 //!
-//! pgoutbox lists tables by name, with `*` as the only wildcard. For example, `(a|b)\.outbox_\d+` expands to `a.outbox_*`
-//! and `b.outbox_*`. The time and memory of an expansion are bounded.
+//! pgoutbox lists tables by name, with `*` as the only wildcard. For example, `(a|b)\.outbox_\d+`
+//! expands to `a.outbox_*` and `b.outbox_*`. The time and memory of an expansion are bounded.
 
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
@@ -29,7 +30,8 @@ pub(super) enum ExpansionError {
 
 #[derive(Debug, Default)]
 pub(super) struct ExpandedNames {
-    /// The matching names, in which `*` stands for any characters. A single unescaped `.` is treated as a literal dot.
+    /// The matching names, in which `*` stands for any characters. A single unescaped `.` is
+    /// treated as a literal dot.
     pub(super) names: Vec<String>,
     /// Whether a `*` matches more than the expression does, as for `\d+`.
     pub(super) is_widened: bool,
@@ -70,7 +72,8 @@ impl Expander {
                 Ok([vec![String::new()], self.expand(sub)?].concat())
             }
             HirKind::Repetition(Repetition { sub, max, .. }) => {
-                // Any other repetition becomes `*`. That counts as exact only for an unbounded run of any characters, such as `.*`.
+                // Any other repetition becomes `*`. That counts as exact only for an unbounded run
+                // of any characters, such as `.*`.
                 let repeats_any_char =
                     matches!(sub.kind(), HirKind::Class(class) if is_dot_or_negated(class));
                 if !repeats_any_char || max.is_some() {
@@ -109,7 +112,8 @@ impl Expander {
 
     fn expand_class(&mut self, class: &Class) -> Vec<String> {
         let members = members(class);
-        // Users write `public.outbox` without escaping the dot. A single "any character" is therefore taken to be a literal dot.
+        // Users write `public.outbox` without escaping the dot. A single "any character" is
+        // therefore taken to be a literal dot.
         if is_dot_or_negated(class) && contains(class, '.') {
             vec![".".to_owned()]
         } else if members.len() > MAX_CLASS_CHARS {
@@ -121,13 +125,15 @@ impl Expander {
     }
 }
 
-/// Returns the characters of `class`. It stops at one more than [`MAX_CLASS_CHARS`], which shows that the class is too large.
+/// Returns the characters of `class`. It stops at one more than [`MAX_CLASS_CHARS`], which shows
+/// that the class is too large.
 fn members(class: &Class) -> Vec<char> {
     let Class::Unicode(class) = class else { return Vec::new() };
     class.iter().flat_map(|range| range.start()..=range.end()).take(MAX_CLASS_CHARS + 1).collect()
 }
 
-/// Whether `class` is `.` or a negated class, such as `[^.]`. In practice, only those contain the last Unicode character.
+/// Whether `class` is `.` or a negated class, such as `[^.]`. In practice, only those contain the
+/// last Unicode character.
 fn is_dot_or_negated(class: &Class) -> bool {
     contains(class, char::MAX)
 }

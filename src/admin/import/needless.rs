@@ -1,11 +1,12 @@
-//! Explains why some Debezium options have no pgoutbox equivalent. `pgoutbox import` writes these explanations as a
-//! comment at the end of the generated configuration.
+//! Explains why some Debezium options have no pgoutbox equivalent. `pgoutbox import` writes these
+//! explanations as a comment at the end of the generated configuration.
 
 use super::connector::DebeziumConnector;
 use super::event_router::EventRouter;
 
-/// Each entry has a reason, and the space-separated options that it applies to. A trailing `*` matches any suffix, and the
-/// first matching entry wins. The options with an empty reason are too trivial to report.
+/// Each entry has a reason, and the space-separated options that it applies to. A trailing `*`
+/// matches any suffix, and the first matching entry wins. The options with an empty reason are too
+/// trivial to report.
 const REASONS: [(&str, &str); 19] = [
     (
         "",
@@ -99,8 +100,8 @@ const REASONS: [(&str, &str); 19] = [
     ),
 ];
 
-/// Returns the comment lines for the options that the import has not used: one for each reason that applies, and one
-/// for unknown options.
+/// Returns the comment lines for the options that the import has not used: one for each reason that
+/// applies, and one for unknown options.
 pub(super) fn explain_unused_options(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,

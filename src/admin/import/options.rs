@@ -1,5 +1,5 @@
-//! Holds the options of a Debezium connector or a Kafka Connect worker, for `pgoutbox import`. Whichever file format they
-//! come from, they are stored under Kafka Connect's names.
+//! Holds the options of a Debezium connector or a Kafka Connect worker, for `pgoutbox import`.
+//! Whichever file format they come from, they are stored under Kafka Connect's names.
 
 use std::cell::Cell;
 
@@ -61,13 +61,14 @@ impl Setting {
         self.value.split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
-    /// Returns an error at the value's location. `problem` completes a sentence that begins with the option's name.
+    /// Returns an error at the value's location. `problem` completes a sentence that begins with
+    /// the option's name.
     pub(super) fn invalid(&self, problem: &str) -> ConfigError {
         ConfigError::invalid(self.location, format!("`{}` {problem}", self.original_name))
     }
 
-    /// Returns the error for an unknown `name` in the value, which suggests the closest of the `known` names. `what` is the
-    /// kind of name, such as `placement`.
+    /// Returns the error for an unknown `name` in the value, which suggests the closest of the
+    /// `known` names. `what` is the kind of name, such as `placement`.
     pub(super) fn unknown_name_error(&self, what: &str, name: &str, known: &[&str]) -> ConfigError {
         let what = format!("{what} in `{}`:", self.original_name);
         ConfigError::unknown(self.location, &what, name, known.iter().copied())
@@ -83,7 +84,8 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Collects `settings`, and fails if they exceed a size limit. If a name is repeated, the last value wins, as in Java.
+    /// Collects `settings`, and fails if they exceed a size limit. If a name is repeated, the last
+    /// value wins, as in Java.
     pub(super) fn of(settings: impl IntoIterator<Item = Setting>) -> Result<Self, ConfigError> {
         let mut options = Self::default();
         let mut bytes = 0_usize;
@@ -128,8 +130,8 @@ impl Options {
         }
     }
 
-    /// Returns the sorted names and values, so that two configurations can be compared. The option called "name" is left out, so
-    /// connectors that differ only in their names compare equal.
+    /// Returns the sorted names and values, so that two configurations can be compared. The option
+    /// called "name" is left out, so connectors that differ only in their names compare equal.
     pub(super) fn comparison_key(&self) -> Vec<(&str, &str)> {
         let settings = self.settings.iter().filter(|setting| setting.name != "name");
         let mut pairs: Vec<_> = settings.map(|it| (it.name.as_str(), it.value.as_str())).collect();

@@ -1,4 +1,5 @@
-//! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for `pgoutbox import`.
+//! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for
+//! `pgoutbox import`.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -10,7 +11,8 @@ use crate::config::{ConfigError, percent_decode};
 
 const PREFIX: &str = "sink.rabbitmq.";
 
-/// The parts of `connection.uri`. As in the Java client, separate options such as `connection.host` take precedence.
+/// The parts of `connection.uri`. As in the Java client, separate options such as `connection.host`
+/// take precedence.
 #[derive(Default)]
 struct Uri<'a> {
     is_tls: bool,
@@ -28,7 +30,8 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let mut rabbitmq = Mapping::default();
 
     let uri = match get("uri") {
-        // A value without the scheme is a reference such as `${URI}`. Its parts are unknown, so no other option can override one of them.
+        // A value without the scheme is a reference such as `${URI}`. Its parts are unknown, so no
+        // other option can override one of them.
         Some(setting) if !setting.value.starts_with("amqp") => {
             if wants_tls || ["host", "port", "virtual.host"].into_iter().any(|it| get(it).is_some())
             {
@@ -49,7 +52,8 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let has_url = !rabbitmq.is_empty();
     if !has_url {
         let (scheme, port) = if is_tls { ("amqps", "5671") } else { ("amqp", "5672") };
-        // The last argument lists the characters to exempt from percent-encoding. Only the host has any, for an IPv6 address.
+        // The last argument lists the characters to exempt from percent-encoding. Only the host has
+        // any, for an IPv6 address.
         let parts = [
             translate_for_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
             translate_for_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
@@ -122,7 +126,8 @@ impl<'a> Uri<'a> {
     }
 }
 
-/// Splits at the first `separator` that is not within a `${…}` reference or a bracketed IPv6 address.
+/// Splits at the first `separator` that is not within a `${…}` reference or a bracketed IPv6
+/// address.
 fn split_outside_braces(text: &str, separator: char) -> (&str, Option<&str>) {
     let mut is_within = false;
     let parts = text.split_once(|c| {
@@ -136,7 +141,8 @@ fn split_outside_braces(text: &str, separator: char) -> (&str, Option<&str>) {
     parts.map_or((text, None), |(before, after)| (before, Some(after)))
 }
 
-/// Adds the sink's `tls` settings. pgoutbox reads PEM files, so it tells the user to export the Java client's stores.
+/// Adds the sink's `tls` settings. pgoutbox reads PEM files, so it tells the user to export the
+/// Java client's stores.
 fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     // Each kind of store has the `tls` keys and the file names that replace it.
     let stores = [
@@ -148,7 +154,8 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     for (kind, files) in stores {
         let option = format!("{PREFIX}connection.ssl.{kind}.store");
         let Some(store) = connector.get(&option) else { continue };
-        // Reading the store's other options, such as its password, keeps them from being reported as not imported.
+        // Reading the store's other options, such as its password, keeps them from being reported
+        // as not imported.
         connector.read_with_prefix(&option);
         for (key, file) in files {
             tls.set(key, format!("/etc/pgoutbox/{file}"));
@@ -172,16 +179,17 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     );
 }
 
-/// Sets the route's `exchange` and `routing_key`. If no exchange is configured, Debezium Server uses the topic's name.
-/// `topic` is the EventRouter's topic, or `None` if that is the default, `outbox.event.${aggregate_type}`.
+/// Sets the route's `exchange` and `routing_key`. If no exchange is configured, Debezium Server
+/// uses the topic's name. `topic` is the EventRouter's topic, or `None` if that is the default,
+/// `outbox.event.${aggregate_type}`.
 pub(super) fn set_destination(
     connector: &DebeziumConnector,
     topic: Option<Node>,
     route: &mut Mapping,
 ) {
     let get = |option: &str| connector.get(&format!("{PREFIX}{option}"));
-    // Translates an option that names a fixed exchange or routing key. The result is `(YAML comments, value)`, which is also the
-    // form of `routing_key` and `exchange` below.
+    // Translates an option that names a fixed exchange or routing key. The result is `(YAML
+    // comments, value)`, which is also the form of `routing_key` and `exchange` below.
     let static_value = |option: &str, variable: &str| {
         get(option)
             .map(|it| translate_for_template(&it.value, variable))

@@ -1,4 +1,5 @@
-//! Translates option values for `pgoutbox import`, and keeps secrets out of the generated configuration.
+//! Translates option values for `pgoutbox import`, and keeps secrets out of the generated
+//! configuration.
 //!
 //! A reference has the syntax of Kafka's config providers, Debezium Server, Compose or a shell. It
 //! is translated to pgoutbox's `${env:…}` or `${file:…}`. If that is impossible, the whole value is
@@ -21,8 +22,8 @@ enum ValuePart<'a> {
 
 /// Translates the references in `value`, and copies its other text.
 pub(super) fn translate_value(value: &str, variable: &str) -> ImportedValue {
-    // Literal text can contain an escaped or unclosed `${`. pgoutbox would take that for the start of a reference, so the value
-    // falls back to `variable`.
+    // Literal text can contain an escaped or unclosed `${`. pgoutbox would take that for the start
+    // of a reference, so the value falls back to `variable`.
     translate_with(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
 }
 
@@ -31,7 +32,8 @@ pub(super) fn translate_for_template(value: &str, variable: &str) -> ImportedVal
     translate_with(value, variable, |text| Some(text.replace('$', "$$")))
 }
 
-/// Translates `value` for use in a URL. Literal text is percent-encoded (RFC 3986, section 2.1), except `unescaped_chars`.
+/// Translates `value` for use in a URL. Literal text is percent-encoded (RFC 3986, section 2.1),
+/// except `unescaped_chars`.
 pub(super) fn translate_for_url(
     value: &str,
     variable: &str,
@@ -48,11 +50,12 @@ pub(super) fn translate_for_url(
     translate_with(value, variable, |text| Some(text.bytes().map(encode).collect()))
 }
 
-/// Returns a reference that replaces the secret `value`. A value that is exactly one `${…}` is translated without its
-/// default. Literal text is never copied.
+/// Returns a reference that replaces the secret `value`. A value that is exactly one `${…}` is
+/// translated without its default. Literal text is never copied.
 pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
     let note = match split_value(value)[..] {
-        // The whole value is one reference. It must have braces, because a bare `$NAME` could be the password itself.
+        // The whole value is one reference. It must have braces, because a bare `$NAME` could be
+        // the password itself.
         [ValuePart::Text(""), ValuePart::Reference(reference), ValuePart::Text("")]
             if value.starts_with("${") =>
         {
@@ -60,8 +63,10 @@ pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
                 Some((name, _)) => {
                     return ImportedValue { text: format!("${{{name}}}"), notes: Vec::new() };
                 }
-                // This note quotes the reference, which is safe only for Kafka's `provider:path:key`, with its two colons. A reference
-                // with one colon could be `name:default`, and a nested one could have a default too. Such a default is the secret itself.
+                // This note quotes the reference, which is safe only for Kafka's
+                // `provider:path:key`, with its two colons. A reference
+                // with one colon could be `name:default`, and a nested one could have a default
+                // too. Such a default is the secret itself.
                 None if reference.matches(':').count() == 2 && !reference.contains('$') => {
                     unresolvable_reference_note(reference, variable)
                 }
@@ -73,8 +78,8 @@ pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
     fall_back_to_variable(variable, note)
 }
 
-/// Replaces each reference in `value` with its default. Returns `None` if a reference has no default or is malformed, or if
-/// the value is an unrendered template.
+/// Replaces each reference in `value` with its default. Returns `None` if a reference has no
+/// default or is malformed, or if the value is an unrendered template.
 pub(super) fn substitute_defaults(value: &str) -> Option<String> {
     let text = |part| match part {
         ValuePart::Text(text) => {
@@ -88,7 +93,8 @@ pub(super) fn substitute_defaults(value: &str) -> Option<String> {
     split_value(value).into_iter().map(text).collect()
 }
 
-/// Translates the text within a `${…}` to a complete pgoutbox reference. Returns `None` if there is no equivalent.
+/// Translates the text within a `${…}` to a complete pgoutbox reference. Returns `None` if there is
+/// no equivalent.
 pub(super) fn translate_reference(reference: &str) -> Option<String> {
     Some(match parse_reference(reference)? {
         (name, Some(default)) => format!("${{{name}:-{default}}}"),
@@ -96,14 +102,15 @@ pub(super) fn translate_reference(reference: &str) -> Option<String> {
     })
 }
 
-/// Derives an environment variable's name from an option: `KAFKA` and `linger.ms` give `KAFKA_LINGER_MS`.
+/// Derives an environment variable's name from an option: `KAFKA` and `linger.ms` give
+/// `KAFKA_LINGER_MS`.
 pub(super) fn variable_for(prefix: &str, option: &str) -> String {
     let option = option.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     format!("{prefix}_{}", option.to_ascii_uppercase())
 }
 
-/// Translates the references in `value`. Literal text and defaults pass through `escape`, which returns `None` for text
-/// that cannot be written.
+/// Translates the references in `value`. Literal text and defaults pass through `escape`, which
+/// returns `None` for text that cannot be written.
 fn translate_with(
     value: &str,
     variable: &str,
@@ -138,8 +145,8 @@ fn translate_with(
     ImportedValue { text: output, notes: Vec::new() }
 }
 
-/// Splits `value` into literal texts and references. The first and the last part are texts, which may be empty.
-/// `$${` and `\${` are Debezium Server's notations for a literal `${`.
+/// Splits `value` into literal texts and references. The first and the last part are texts, which
+/// may be empty. `$${` and `\${` are Debezium Server's notations for a literal `${`.
 fn split_value(value: &str) -> Vec<ValuePart<'_>> {
     let mut parts = Vec::new();
     let mut rest = value;
@@ -173,8 +180,9 @@ fn split_value(value: &str) -> Vec<ValuePart<'_>> {
     parts
 }
 
-/// Splits the `text` after a dollar sign into a reference and the remaining text. The reference is either in braces, which
-/// may nest, or is the bare `NAME` of envsubst and Compose, with at least two characters.
+/// Splits the `text` after a dollar sign into a reference and the remaining text. The reference is
+/// either in braces, which may nest, or is the bare `NAME` of envsubst and Compose, with at least
+/// two characters.
 fn split_reference(text: &str) -> Option<(&str, &str)> {
     let Some(inner) = text.strip_prefix('{') else {
         let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
@@ -192,11 +200,12 @@ fn split_reference(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Returns pgoutbox's target for a reference, `env:NAME` or `file:PATH`, and its default value, if any. Returns `None` if
-/// pgoutbox has no equivalent.
+/// Returns pgoutbox's target for a reference, `env:NAME` or `file:PATH`, and its default value, if
+/// any. Returns `None` if pgoutbox has no equivalent.
 ///
-/// Debezium Server writes `NAME:default`, and shells write `NAME:-default` or `NAME:?message`. Kafka's config providers use
-/// `provider:path:key` and `provider:key`. Users name their providers freely, so only the usual names are recognized.
+/// Debezium Server writes `NAME:default`, and shells write `NAME:-default` or `NAME:?message`.
+/// Kafka's config providers use `provider:path:key` and `provider:key`. Users name their providers
+/// freely, so only the usual names are recognized.
 fn parse_reference(reference: &str) -> Option<(String, Option<&str>)> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let first_word_end = reference.find(|c| !is_name_char(c)).unwrap_or(reference.len());
@@ -213,7 +222,8 @@ fn parse_reference(reference: &str) -> Option<(String, Option<&str>)> {
             text if after_colon.is_some() => Some(text),
             _ => return None,
         };
-        // A default with a `}` is dropped, because that character would end pgoutbox's reference early.
+        // A default with a `}` is dropped, because that character would end pgoutbox's reference
+        // early.
         return Some((format!("env:{first_word}"), default.filter(|text| !text.contains('}'))));
     }
 

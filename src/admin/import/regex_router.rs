@@ -1,5 +1,5 @@
-//! Reads Kafka Connect's RegexRouter transform, which renames topics. `pgoutbox import` converts it to the `regex` and
-//! `replace` settings of a route's destination, which have the same meaning.
+//! Reads Kafka Connect's RegexRouter transform, which renames topics. `pgoutbox import` converts it
+//! to the `regex` and `replace` settings of a route's destination, which have the same meaning.
 
 use super::connector::DebeziumConnector;
 
@@ -14,8 +14,8 @@ pub(super) struct RegexRouter<'a> {
 }
 
 impl<'a> RegexRouter<'a> {
-    /// Reads the transform `name`. Returns `None` if it is not a complete RegexRouter, if it has a predicate, or if its regular
-    /// expression is too long or contains a variable.
+    /// Reads the transform `name`. Returns `None` if it is not a complete RegexRouter, if it has a
+    /// predicate, or if its regular expression is too long or contains a variable.
     pub(super) fn of(connector: &'a DebeziumConnector, name: &'a str) -> Option<Self> {
         let get = |option: &str| {
             connector.get(&format!("transforms.{name}.{option}")).map(|it| it.value.as_str())

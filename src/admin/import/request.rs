@@ -3,8 +3,9 @@
 //! `--set` takes precedence over the connector's own options. These take precedence over the
 //! converter flags, and those over the settings of the Kafka Connect worker.
 //!
-//! The *converter flags* are `--key-converter`, `--value-converter` and `--header-converter`. Like the worker, they apply only to a
-//! self-managed Kafka Connect, and not to Debezium Server or Confluent Cloud.
+//! The *converter flags* are `--key-converter`, `--value-converter` and `--header-converter`. Like
+//! the worker, they apply only to a self-managed Kafka Connect, and not to Debezium Server or
+//! Confluent Cloud.
 
 use std::path::Path;
 
@@ -38,7 +39,8 @@ pub(crate) struct ImportRequest<'a> {
     pub(crate) connector: Option<&'a str>,
     /// The `--worker` file, which replaces any worker in `input`.
     pub(crate) worker: Option<Input<'a>>,
-    /// The converter flags for the key, the value and the headers, in that order. They replace the worker's converters.
+    /// The converter flags for the key, the value and the headers, in that order. They replace the
+    /// worker's converters.
     pub(crate) converters: [Option<ConverterChoice>; 3],
     /// The names and values from `--set`, which replace the connector's options.
     pub(crate) overrides: &'a [(String, String)],
@@ -51,7 +53,8 @@ impl ImportRequest<'_> {
         self.merge_options(in_worker_file).map_err(|error| error.in_file(self.input.file))
     }
 
-    /// Chooses the connector and merges its options. `workers` are those of the `--worker` file, if one was given.
+    /// Chooses the connector and merges its options. `workers` are those of the `--worker` file, if
+    /// one was given.
     fn merge_options(
         &self,
         workers: Option<Vec<Worker>>,
@@ -119,7 +122,8 @@ impl ImportRequest<'_> {
         Ok(DebeziumConnector::new(options, summary))
     }
 
-    /// Applies the converter flags to `worker`, and adds the settings that the connector inherits from it to `options`.
+    /// Applies the converter flags to `worker`, and adds the settings that the connector inherits
+    /// from it to `options`.
     fn inherit_from_worker(
         &self,
         options: &mut Options,
@@ -141,8 +145,10 @@ impl ImportRequest<'_> {
             }
 
             let prefix = format!("{name}.");
-            // Kafka Connect ignores a connector's options for a converter, such as `key.converter.schemas.enable`, unless the
-            // connector also names that converter. They are removed here, except those from `--set`, which have no location in the file.
+            // Kafka Connect ignores a connector's options for a converter, such as
+            // `key.converter.schemas.enable`, unless the connector also names that
+            // converter. They are removed here, except those from `--set`, which have no location
+            // in the file.
             let is_ignored = |setting: &mut Setting| {
                 setting.name.starts_with(&prefix) && setting.location != NO_LOCATION
             };
@@ -169,15 +175,16 @@ fn read_worker_file(input: Input<'_>) -> Result<Vec<Worker>, ConfigError> {
                        `CONNECT_…` variables, Debezium's Connect image or a Strimzi `KafkaConnect`";
         return Err(ConfigError::invalid(NO_LOCATION, message).in_file(input.file));
     }
-    // Later errors name the connector's file, in which this file's line numbers would be misleading.
+    // Later errors name the connector's file, in which this file's line numbers would be
+    // misleading.
     for setting in found.workers.iter_mut().flat_map(|worker| &mut worker.options.settings) {
         setting.location = NO_LOCATION;
     }
     Ok(found.workers)
 }
 
-/// Applies Debezium Server's environment variables, which take precedence over its properties. `environments` has each
-/// set of such variables in the file.
+/// Applies Debezium Server's environment variables, which take precedence over its properties.
+/// `environments` has each set of such variables in the file.
 fn apply_environment(
     options: &mut Options,
     environments: Vec<Options>,
@@ -197,14 +204,15 @@ fn apply_environment(
     Ok(())
 }
 
-/// Checks the size limits of an option. If the import needs its actual value, replaces its variables with their defaults,
-/// and fails if one has no default.
+/// Checks the size limits of an option. If the import needs its actual value, replaces its
+/// variables with their defaults, and fails if one has no default.
 fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigError> {
     let name = setting.name.as_str();
     let is_regex =
         name.starts_with("column.") || name.ends_with(".regex") || name.ends_with(".pattern");
     if is_regex && setting.value.len() > MAX_REGEX_BYTES {
-        // The error omits the option's name, because it can hold a secret, as in `column.mask.hash.SHA-256.with.salt.SECRET`.
+        // The error omits the option's name, because it can hold a secret, as in
+        // `column.mask.hash.SHA-256.with.salt.SECRET`.
         let message = format!("a regular expression is longer than {} KiB", MAX_REGEX_BYTES >> 10);
         return Err(ConfigError::invalid(setting.location, message));
     }
@@ -226,7 +234,8 @@ fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<
     Ok(())
 }
 
-/// Whether the option determines which settings the import writes, so that it cannot remain a variable.
+/// Whether the option determines which settings the import writes, so that it cannot remain a
+/// variable.
 fn needs_literal_value(name: &str) -> bool {
     const NAMES: [&str; 8] = [
         CONNECTOR_CLASS_OPTION,

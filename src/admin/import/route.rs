@@ -61,7 +61,8 @@ pub(super) fn route(
     }
 
     if is_kafka {
-        // `topic.name` is `None` if pgoutbox's default topic names equal Debezium's, so that the route needs no `topic` setting.
+        // `topic.name` is `None` if pgoutbox's default topic names equal Debezium's, so that the
+        // route needs no `topic` setting.
         if let Some(name) = topic.name {
             route.fields.set("topic", name);
         }
@@ -111,8 +112,9 @@ impl ImportedRoute {
         if router.is_true("route.tombstone.on.empty.payload") {
             self.fields.set("empty_payload", "tombstone");
         }
-        // This is the envelope's `payload` field. A JSON or Avro converter decides itself how to embed the payload. Otherwise a filter
-        // does: `|json` embeds it as a JSON structure, and `|text` as a string.
+        // This is the envelope's `payload` field. A JSON or Avro converter decides itself how to
+        // embed the payload. Otherwise a filter does: `|json` embeds it as a JSON
+        // structure, and `|text` as a string.
         let payload_template = match encoding(connector, "value") {
             Encoding::CloudEvents => {
                 self.set_cloudevents(connector);
@@ -134,7 +136,8 @@ impl ImportedRoute {
         }
     }
 
-    /// Adds the `cloudevents` setting that matches the output of Debezium's CloudEventsConverter for an outbox.
+    /// Adds the `cloudevents` setting that matches the output of Debezium's CloudEventsConverter
+    /// for an outbox.
     fn set_cloudevents(&mut self, connector: &DebeziumConnector) {
         let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
@@ -158,8 +161,9 @@ fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     let mut headers = Mapping::default();
     let reserved_alias = "id";
     let placements = unique_placements(connector, router, FieldTarget::Header, reserved_alias);
-    // By default, pgoutbox sends an `eventType` header directly after `id`. If Debezium sends no such header, a null value removes it.
-    // If Debezium does, the headers have the same order only if `eventType` is the first placement.
+    // By default, pgoutbox sends an `eventType` header directly after `id`. If Debezium sends no
+    // such header, a null value removes it. If Debezium does, the headers have the same order
+    // only if `eventType` is the first placement.
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}
@@ -174,7 +178,8 @@ fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     headers
 }
 
-/// Returns the route's `trace_context`. If no column is configured, Debezium reads `tracingspancontext` where it exists.
+/// Returns the route's `trace_context`. If no column is configured, Debezium reads
+/// `tracingspancontext` where it exists.
 fn trace_context(router: &EventRouter<'_>) -> Node {
     let Some(column) = router.get("tracing.span.context.field") else {
         let mut default = Mapping::of("column", "tracingspancontext");
@@ -184,8 +189,9 @@ fn trace_context(router: &EventRouter<'_>) -> Node {
     router.column_reference(column.value.trim()).into()
 }
 
-/// Returns the placements for `target`, one for each alias. The last one wins, as with Kafka's `lastHeader`. A placement
-/// with the alias `reserved` is omitted, because the record already has a header or field of that name.
+/// Returns the placements for `target`, one for each alias. The last one wins, as with Kafka's
+/// `lastHeader`. A placement with the alias `reserved` is omitted, because the record already has a
+/// header or field of that name.
 fn unique_placements<'r>(
     connector: &DebeziumConnector,
     router: &'r EventRouter<'_>,
@@ -213,7 +219,8 @@ fn unique_placements<'r>(
     placed
 }
 
-/// Returns a comment on two Debezium conventions that often surprise users: the `id` header, and the case of topic names.
+/// Returns a comment on two Debezium conventions that often surprise users: the `id` header, and
+/// the case of topic names.
 fn conventions_note(topic_includes_aggregate_type: bool) -> String {
     let case = match topic_includes_aggregate_type {
         true => ", and names keep the case of the aggregate type: `Order`, not `order`",

@@ -1,6 +1,8 @@
-//! Builds `source.postgres` for `pgoutbox import`: the connection, the slot, the tables and the logical messages.
+//! Builds `source.postgres` for `pgoutbox import`: the connection, the slot, the tables and the
+//! logical messages.
 //!
-//! The relay adopts Debezium's slot and publication if it can, so that it continues where the connector has stopped.
+//! The relay adopts Debezium's slot and publication if it can, so that it continues where the
+//! connector has stopped.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
@@ -28,7 +30,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Chooses the slot. `other_tables` are not outbox tables, so Debezium must continue to capture them.
+    /// Chooses the slot. `other_tables` are not outbox tables, so Debezium must continue to capture
+    /// them.
     pub(super) fn of(connector: &DebeziumConnector, other_tables: &[String]) -> Self {
         let name =
             connector.get("slot.name").map(|setting| translate_value(&setting.value, "SLOT"));
@@ -114,25 +117,28 @@ pub(super) fn postgres(
     Ok(postgres)
 }
 
-/// Whether the ordering key must be the aggregate ID alone, so that events with the same message key stay in order.
+/// Whether the ordering key must be the aggregate ID alone, so that events with the same message
+/// key stay in order.
 ///
-/// The default ordering key also includes the aggregate type, which the import maps to Debezium's `route.by.field` column.
-/// That is right only if the column really names a kind of aggregate, and each kind has its own destination.
+/// The default ordering key also includes the aggregate type, which the import maps to Debezium's
+/// `route.by.field` column. That is right only if the column really names a kind of aggregate, and
+/// each kind has its own destination.
 fn must_order_by_aggregate_id(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
 ) -> Result<bool, ConfigError> {
     let column = router.get("route.by.field").map(|it| it.value.to_lowercase()).unwrap_or_default();
-    // Some connectors route by the event type, which differs between the events of one aggregate. The import sees no rows, so it
-    // guesses this from the column's name: `type` and `event_name` count, but `aggregate_type` and `event_topic` do not.
+    // Some connectors route by the event type, which differs between the events of one aggregate.
+    // The import sees no rows, so it guesses this from the column's name: `type` and
+    // `event_name` count, but `aggregate_type` and `event_topic` do not.
     let is_event_type = ["type", "event"].iter().any(|word| column.contains(word))
         && !["aggregate", "entity", "topic"].iter().any(|word| column.contains(word));
     let has_one_exchange = connector.get("sink.rabbitmq.exchange").is_some();
     Ok(is_event_type || has_one_exchange || !topic(router)?.is_unique_per_aggregate_type)
 }
 
-/// Adds an entry to `messages` for each prefix of logical messages. Debezium accepts every prefix by default, whereas
-/// pgoutbox needs a list of literal prefixes.
+/// Adds an entry to `messages` for each prefix of logical messages. Debezium accepts every prefix
+/// by default, whereas pgoutbox needs a list of literal prefixes.
 fn set_messages(
     postgres: &mut Mapping,
     connector: &DebeziumConnector,
@@ -151,7 +157,8 @@ fn set_messages(
             for item in list.items() {
                 let item_prefixes =
                     expand_regex(item).map_err(|why| expansion_error(list, item, &why))?.names;
-                // The expansion has a `*` wherever the pattern's matches cannot be listed, and a `$` could begin a reference.
+                // The expansion has a `*` wherever the pattern's matches cannot be listed, and a
+                // `$` could begin a reference.
                 if prefixes.len() > MAX_NAMES
                     || item_prefixes.iter().any(|it| it.contains(['*', '$']))
                 {
@@ -195,7 +202,8 @@ fn set_tables(
             "Check this table name: the connector does not specify the outbox table.".to_owned(),
         );
     } else if let Some(name) = tables.outbox.iter().find(|name| name.contains('"')) {
-        // A quoted name is case-sensitive, so the relay finds the table only if the connector has spelled it exactly.
+        // A quoted name is case-sensitive, so the relay finds the table only if the connector has
+        // spelled it exactly.
         connector.record_assumption(format!(
             "The table `{name}` was created with exactly this case. Debezium ignores case; \
              `pgoutbox init` reports a table that differs only in case."
@@ -217,7 +225,8 @@ fn set_tables(
     postgres.set_with_comments(notes, "tables", items);
 }
 
-/// Returns the settings that entries of both `tables` and `messages` have: `columns` and `order_by`.
+/// Returns the settings that entries of both `tables` and `messages` have: `columns` and
+/// `order_by`.
 fn column_and_order_settings(router: &EventRouter<'_>, orders_by_aggregate_id: bool) -> Mapping {
     let mut fields = Mapping::default();
     let mut columns = Mapping::default();

@@ -13,7 +13,8 @@ pub(crate) struct Summary {
     variables: Vec<String>,
     assumptions: Vec<String>,
     differences: Vec<String>,
-    /// The differences and encoding assumptions, each with its kind. They fail `--strict` unless `--accept` names that kind.
+    /// The differences and encoding assumptions, each with its kind. They fail `--strict` unless
+    /// `--accept` names that kind.
     strict_violations: Vec<(String, DifferenceKind)>,
 }
 
@@ -38,7 +39,8 @@ impl Summary {
         push_unique(&mut self.assumptions, text);
     }
 
-    /// Records an assumption on which the format of the records depends. Unlike other assumptions, it fails `--strict`.
+    /// Records an assumption on which the format of the records depends. Unlike other assumptions,
+    /// it fails `--strict`.
     pub(super) fn record_encoding_assumption(&mut self, text: String) {
         self.strict_violations.push((text.clone(), DifferenceKind::AssumedEncoding));
         self.record_assumption(text);

@@ -1,6 +1,8 @@
-//! Converts Debezium's lists of regular expressions, such as `table.include.list`, to table names for `pgoutbox import`.
+//! Converts Debezium's lists of regular expressions, such as `table.include.list`, to table names
+//! for `pgoutbox import`.
 //!
-//! The names have the form that `source.postgres.tables` expects: `schema.table` with SQL's quoting, and `*` as a wildcard.
+//! The names have the form that `source.postgres.tables` expects: `schema.table` with SQL's
+//! quoting, and `*` as a wildcard.
 
 use std::collections::HashSet;
 
@@ -12,12 +14,13 @@ use crate::config::ConfigError;
 /// PostgreSQL's limit on the length of a name.
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
-/// The limit on the wildcards in a name without a dot. Any of them could match the dot between the schema and the table, so such
-/// a name is converted to one `schema.table` pattern for each wildcard.
+/// The limit on the wildcards in a name without a dot. Any of them could match the dot between the
+/// schema and the table, so such a name is converted to one `schema.table` pattern for each
+/// wildcard.
 const MAX_UNQUALIFIED_WILDCARDS: usize = 3;
 
-/// Returns the distinct tables that `list` matches. `suffix` is a regular expression that is appended to each item: it is
-/// empty for a list of tables, and `\.outbox` for a list of schemas.
+/// Returns the distinct tables that `list` matches. `suffix` is a regular expression that is
+/// appended to each item: it is empty for a list of tables, and `\.outbox` for a list of schemas.
 pub(super) fn expand_table_list(
     connector: &DebeziumConnector,
     list: &Setting,
@@ -34,7 +37,8 @@ pub(super) fn expand_table_list(
             return Err(expansion_error(list, item, &ExpansionError::TooLarge));
         }
 
-        // An item such as `[oO]utbox` matches several spellings. Keep the lowercase one, which needs no quotes.
+        // An item such as `[oO]utbox` matches several spellings. Keep the lowercase one, which
+        // needs no quotes.
         let spellings: HashSet<String> = item_tables.iter().cloned().collect();
         item_tables
             .retain(|name| !name.contains('"') || !spellings.contains(&unquoted_lowercase(name)));
@@ -83,7 +87,8 @@ fn expand_item(
         tables.extend(qualified_names(name).ok_or(ExpansionError::Unsupported)?);
     }
 
-    // Tell the user if the wildcards match more than the regular expression did, as when `\d+` became `*`.
+    // Tell the user if the wildcards match more than the regular expression did, as when `\d+`
+    // became `*`.
     let is_widened = expansion.is_widened
         || expansion.names.iter().any(|it| it.split('.').any(needs_extra_wildcards));
     if is_widened {
@@ -96,9 +101,11 @@ fn expand_item(
     Ok(tables)
 }
 
-/// Converts `name` to `schema.table`, with quotes where SQL needs them. Returns `None` if that is impossible.
+/// Converts `name` to `schema.table`, with quotes where SQL needs them. Returns `None` if that is
+/// impossible.
 ///
-/// If `name` has no dot, any of its wildcards can span the dot, so each gives one result: `a*b` becomes `a*.*b`.
+/// If `name` has no dot, any of its wildcards can span the dot, so each gives one result: `a*b`
+/// becomes `a*.*b`.
 pub(super) fn qualified_names(name: &str) -> Option<Vec<String>> {
     let pair = |schema: &str, table: &str| Some(format!("{}.{}", quoted(schema)?, quoted(table)?));
     if let Some((schema, table)) = name.split_once('.') {
@@ -114,15 +121,17 @@ pub(super) fn qualified_names(name: &str) -> Option<Vec<String>> {
     (1..=MAX_UNQUALIFIED_WILDCARDS).contains(&tables.len()).then_some(tables)
 }
 
-/// Quotes a schema or table name if necessary. Returns `None` if it is empty, too long or has an unsupported character.
+/// Quotes a schema or table name if necessary. Returns `None` if it is empty, too long or has an
+/// unsupported character.
 fn quoted(name: &str) -> Option<String> {
     let is_legal = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$' | '*' | '-' | ' ');
     if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || !name.chars().all(is_legal) {
         return None;
     }
     Some(match name.contains(needs_quotes) {
-        // A name with a wildcard cannot be quoted, because `*` is literal within quotes. Instead, each character that would need
-        // quotes is replaced by a wildcard: `Outbox_*` becomes `*utbox_*`.
+        // A name with a wildcard cannot be quoted, because `*` is literal within quotes. Instead,
+        // each character that would need quotes is replaced by a wildcard: `Outbox_*`
+        // becomes `*utbox_*`.
         true if name.contains('*') => name.replace(needs_quotes, "*").replace("**", "*"),
         true => format!("\"{name}\""),
         false => name.to_owned(),

@@ -1,7 +1,8 @@
 //! Decides which of a connector's tables are outbox tables, for `pgoutbox import`.
 //!
-//! The relay adopts Debezium's slot, so it would silently skip the events of an omitted table. When in doubt, the import
-//! therefore either fails or keeps the table. `init` reports a kept table that is not an outbox.
+//! The relay adopts Debezium's slot, so it would silently skip the events of an omitted table. When
+//! in doubt, the import therefore either fails or keeps the table. `init` reports a kept table that
+//! is not an outbox.
 
 use regex::Regex;
 
@@ -15,9 +16,10 @@ use crate::config::{ConfigError, compile_regex};
 
 const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
-/// Bounds the work of finding out which of a [`Predicate`]'s tables a wildcard in the table list matches. It limits two numbers: the
-/// tables to which the predicate's pattern expands, and the entries already in [`Tables::others`]. Beyond either limit, a wildcard that
-/// needs this comparison fails the import, which asks the user to list the tables.
+/// Bounds the work of finding out which of a [`Predicate`]'s tables a wildcard in the table list
+/// matches. It limits two numbers: the tables to which the predicate's pattern expands, and the
+/// entries already in [`Tables::others`]. Beyond either limit, a wildcard that needs this
+/// comparison fails the import, which asks the user to list the tables.
 const MAX_PREDICATE_TABLES: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.
@@ -25,9 +27,11 @@ const HEARTBEAT_WORDS: [&str; 4] = ["heartbeat", "heart_beat", "keepalive", "kee
 
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    /// The names for `source.postgres.tables`. This is empty only if all events are logical messages.
+    /// The names for `source.postgres.tables`. This is empty only if all events are logical
+    /// messages.
     pub(super) outbox: Vec<String>,
-    /// Describes the tables that are not outbox tables, and that Debezium must continue to capture.
+    /// Describes the tables that are not outbox tables, and that Debezium must continue to
+    /// capture.
     pub(super) others: Vec<String>,
     /// Whether `outbox` is a guess, because the connector names no table.
     pub(super) is_guessed: bool,
@@ -70,8 +74,9 @@ pub(super) fn classify_tables(
     Ok(tables)
 }
 
-/// Fails if the EventRouter's predicate is `FieldValueMatches`. Its `pattern` tests a field of each change and not the topic, so it
-/// can select only some rows of a table, which a list of tables cannot express.
+/// Fails if the EventRouter's predicate is `FieldValueMatches`. Its `pattern` tests a field of each
+/// change and not the topic, so it can select only some rows of a table, which a list of tables
+/// cannot express.
 fn refuse_field_value_predicate(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -88,7 +93,8 @@ fn refuse_field_value_predicate(
     Ok(())
 }
 
-/// Infers the outbox tables of a connector that has no table list, and therefore captures every table.
+/// Infers the outbox tables of a connector that has no table list, and therefore captures every
+/// table.
 fn infer_tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -135,8 +141,8 @@ fn is_signal_or_heartbeat_table(connector: &DebeziumConnector, table: &str) -> b
             && heartbeat.is_some_and(mentions_table))
 }
 
-/// The `TopicNameMatches` predicate that limits the EventRouter to some tables. It tests a table's original topic,
-/// `prefix.schema.table`.
+/// The `TopicNameMatches` predicate that limits the EventRouter to some tables. It tests a table's
+/// original topic, `prefix.schema.table`.
 struct Predicate<'a> {
     pattern: &'a Setting,
     /// The compiled `pattern`, which must match the whole topic name.
@@ -144,7 +150,8 @@ struct Predicate<'a> {
     is_negated: bool,
     /// The connector's `topic.prefix`.
     prefix: &'a str,
-    /// The tables that the predicate selects, or `None` if it is negated or they cannot be enumerated.
+    /// The tables that the predicate selects, or `None` if it is negated or they cannot be
+    /// enumerated.
     selected: Option<Vec<String>>,
 }
 
@@ -158,9 +165,10 @@ impl<'a> Predicate<'a> {
         let Some(pattern) = name.and_then(|name| connector.get(&name)) else { return Ok(None) };
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
         let prefix = prefix.map_or("", |prefix| prefix.value.as_str());
-        // The prefix can be a variable whose value is unknown, such as `${PREFIX}`. `classify` then tests a topic such as
-        // `${PREFIX}.public.outbox`, so the same variable in the pattern is escaped, to match that text literally.
-        // `substitute_defaults` replaces variables, so a prefix that it returns unchanged has none.
+        // The prefix can be a variable whose value is unknown, such as `${PREFIX}`. `classify` then
+        // tests a topic such as `${PREFIX}.public.outbox`, so the same variable in the
+        // pattern is escaped, to match that text literally. `substitute_defaults` replaces
+        // variables, so a prefix that it returns unchanged has none.
         let is_prefix_literal = substitute_defaults(prefix).is_some_and(|text| text == prefix);
         let text = if is_prefix_literal {
             pattern.value.clone()
@@ -177,7 +185,8 @@ impl<'a> Predicate<'a> {
         Ok(Some(Self { pattern, topics, is_negated, prefix, selected }))
     }
 
-    /// Adds `name`, which comes from `list`, to the outbox tables or to the others. A name with a wildcard can add to both.
+    /// Adds `name`, which comes from `list`, to the outbox tables or to the others. A name with a
+    /// wildcard can add to both.
     fn classify(
         &self,
         name: String,
@@ -185,8 +194,8 @@ impl<'a> Predicate<'a> {
         tables: &mut Tables,
     ) -> Result<(), ConfigError> {
         let topic = format!("{}.{}", self.prefix, name.replace('"', ""));
-        // A name such as `events*` is tested as literal text. A negated predicate can accept that text, and still exclude a table
-        // that the wildcard matches, such as `events_old`.
+        // A name such as `events*` is tested as literal text. A negated predicate can accept that
+        // text, and still exclude a table that the wildcard matches, such as `events_old`.
         let is_uncertain = self.is_negated && name.contains('*');
         let is_match = self.topics.is_match(&topic);
         let is_accepted = if self.is_negated { !is_match } else { is_match };
@@ -195,9 +204,11 @@ impl<'a> Predicate<'a> {
             return Ok(());
         }
 
-        // A name with a wildcard or a `${…}` variable may still include tables that the predicate selects.
+        // A name with a wildcard or a `${…}` variable may still include tables that the predicate
+        // selects.
         if name.contains(['*', '{']) {
-            // Finding those tables needs a name without a variable, and the list of the tables that the predicate selects.
+            // Finding those tables needs a name without a variable, and the list of the tables that
+            // the predicate selects.
             let can_compare = !name.contains('{') && tables.others.len() < MAX_PREDICATE_TABLES;
             let routed = match &self.selected {
                 Some(selected) if can_compare => selected.clone(),
@@ -209,8 +220,8 @@ impl<'a> Predicate<'a> {
                     )));
                 }
             };
-            // The selected tables that the wildcard matches are outbox tables. The name itself is added to `others` below, because
-            // it may match further tables.
+            // The selected tables that the wildcard matches are outbox tables. The name itself is
+            // added to `others` below, because it may match further tables.
             let glob = regex::escape(&unquoted_lowercase(&name)).replace(r"\*", ".*");
             let [glob, _unanchored] =
                 compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
@@ -227,8 +238,8 @@ impl<'a> Predicate<'a> {
     }
 }
 
-/// Returns the tables whose topics `pattern` matches, or `None` if they cannot be enumerated. A wildcard is allowed only
-/// in place of the topic `prefix`.
+/// Returns the tables whose topics `pattern` matches, or `None` if they cannot be enumerated. A
+/// wildcard is allowed only in place of the topic `prefix`.
 fn enumerate_tables(pattern: &str, prefix: &str) -> Option<Vec<String>> {
     let table = |topic: &String| {
         let after_prefix = topic.strip_prefix(prefix).or_else(|| topic.strip_prefix('*'))?;

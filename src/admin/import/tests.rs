@@ -1,10 +1,11 @@
-//! Tests `pgoutbox import` with complete connectors: the configurations that it generates, and the errors that it reports.
-//! The submodules share the helper functions in this file:
+//! Tests `pgoutbox import` with complete connectors: the configurations that it generates, and the
+//! errors that it reports. The submodules share the helper functions in this file:
 //!
 //! - `forms` tests the file formats in which a connector can be given.
 //! - `encodings` tests Avro converters, and the differences from Debezium that fail `--strict`.
 //! - `options` tests the options for tables, ordering, column masks and connections.
-//! - `workers` tests the settings that a connector inherits from its Kafka Connect worker and from flags.
+//! - `workers` tests the settings that a connector inherits from its Kafka Connect worker and from
+//!   flags.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,7 +43,8 @@ const BASE_OPTIONS: [(&str, &str); 9] = [
     ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
 ];
 
-/// Formats each of [`BASE_OPTIONS`] and `more` with `line`, which takes a name and a value, and joins the results.
+/// Formats each of [`BASE_OPTIONS`] and `more` with `line`, which takes a name and a value, and
+/// joins the results.
 fn format_base_options_with(
     more: &[(&str, &str)],
     separator: &str,
@@ -83,13 +85,15 @@ fn import_example(name: &str) -> String {
 
 /// The files in the examples folder. Where they have a literal password, it is `hunter2`.
 const EXAMPLES: [&str; 6] = [
-    // This is a typical connector from a blog post, with deprecated option names and a literal password.
+    // This is a typical connector from a blog post, with deprecated option names and a literal
+    // password.
     "article.json",
     // This has only the options, without `config` around them, and its slot does not use pgoutput.
     "bare.json",
     // This uses most of the EventRouter's features, and references to secrets.
     "strimzi.yaml",
-    // This is a response of Kafka Connect's REST API. The connector has other tables and transforms too.
+    // This is a response of Kafka Connect's REST API. The connector has other tables and
+    // transforms too.
     "rest.json",
     "kafka.properties",
     "rabbitmq.properties",
@@ -106,7 +110,8 @@ fn imported_examples_match_their_snapshots() {
     }
 }
 
-/// Gives every environment variable a dummy value, except pgoutbox's own, so that a generated configuration loads.
+/// Gives every environment variable a dummy value, except pgoutbox's own, so that a generated
+/// configuration loads.
 fn dummy_env(name: &str) -> Option<String> {
     let value = if name == "KAFKA_BROKERS" { "k:9092" } else { "x" };
     (!name.starts_with("PGOUTBOX_")).then(|| value.to_owned())
@@ -122,12 +127,14 @@ fn imported_examples_are_valid_and_contain_no_secrets() {
     }
 }
 
-/// Formats the settings that determine an event's record, without their line numbers, so that they can be compared.
+/// Formats the settings that determine an event's record, without their line numbers, so that they
+/// can be compared.
 fn comparable_settings(config: &Config) -> String {
     let Config { source, routes, .. } = config.postgres().unwrap();
     let tables: Vec<_> = source.table_configs().collect();
     let text = format!("{:#?}", (&source.slot, &source.publication, tables, routes));
-    // The import refers to Debezium's column `type`, whereas the example configurations use its role, `event_type`.
+    // The import refers to Debezium's column `type`, whereas the example configurations use its
+    // role, `event_type`.
     let text = text.replace("\"type\"", "\"event_type\"");
     regex::Regex::new(r"(?s)location: Location \{.*?\}")
         .unwrap()
@@ -135,7 +142,8 @@ fn comparable_settings(config: &Config) -> String {
         .into_owned()
 }
 
-/// Each connector in `connectors/debezium` has an equivalent pgoutbox configuration of the same name in `connectors`.
+/// Each connector in `connectors/debezium` has an equivalent pgoutbox configuration of the same
+/// name in `connectors`.
 #[test]
 fn imported_connectors_match_their_equivalent_configurations() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
@@ -150,11 +158,13 @@ fn imported_connectors_match_their_equivalent_configurations() {
         let expected = fs::read_to_string(&file).unwrap();
         let mut expected = Config::parse(&expected, NO_CONFIG_FILE, &|_| None).unwrap();
 
-        // Debezium has no equivalent of `headers_from`, which takes additional headers from a column.
+        // Debezium has no equivalent of `headers_from`, which takes additional headers from a
+        // column.
         for route in &mut expected.routes {
             route.headers_from = None;
         }
-        // The examples omit the converters, the trace context and the default columns, which the import spells out.
+        // The examples omit the converters, the trace context and the default columns, which the
+        // import spells out.
         let mut imported = imported.unwrap();
         for route in &mut imported.routes {
             route.message.converters = Default::default();
@@ -183,7 +193,8 @@ fn imported_connectors_match_their_equivalent_configurations() {
     assert_eq!(compared_connectors, 5);
 }
 
-/// Imports a connector that has only its class, an EventRouter and `options`. Returns the YAML or the error message.
+/// Imports a connector that has only its class, an EventRouter and `options`. Returns the YAML or
+/// the error message.
 fn import_minimal_connector(options: &[(&str, &str)]) -> Result<String, String> {
     let mut all = vec![
         ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
@@ -246,7 +257,8 @@ fn an_invalid_connector_gets_one_error_with_its_location() {
 fn oauth_and_aws_iam_logins_are_imported() {
     let jaas = r#"x.OAuthBearerLoginModule required clientId="relay" clientSecret="hush" scope="kafka"
         extension_logicalCluster="lkc-1" extension_identityPoolId="pool-1";"#;
-    // Imports these producer properties, checks that the secret is not copied, and returns the sink's token settings.
+    // Imports these producer properties, checks that the secret is not copied, and returns the
+    // sink's token settings.
     let import_token_settings = |options: &[(&str, &str)]| {
         let options: Vec<_> = options
             .iter()
@@ -292,14 +304,15 @@ fn oauth_and_aws_iam_logins_are_imported() {
     }
 }
 
-/// The names of all options of the EventRouter, the connector and Debezium Server, including deprecated ones.
+/// The names of all options of the EventRouter, the connector and Debezium Server, including
+/// deprecated ones.
 const OPTIONS: &str = include_str!("options.txt");
 
 #[test]
 fn no_option_of_debezium_is_unknown() {
     for option in OPTIONS.split_whitespace() {
-        // The generated file lists each unknown option as `NAME: unknown`. An option that rejects the dummy value `1` is
-        // evidently known, so an error is treated as an empty file.
+        // The generated file lists each unknown option as `NAME: unknown`. An option that rejects
+        // the dummy value `1` is evidently known, so an error is treated as an empty file.
         let yaml = import_minimal_connector(&[("snapshot.mode", "initial"), (option, "1")])
             .unwrap_or_default();
         assert!(!yaml.contains(": unknown"), "{option}");
@@ -313,7 +326,8 @@ fn no_option_of_debezium_is_unknown() {
 
 #[test]
 fn unlimited_retention_of_new_topics_is_imported() {
-    // For the first two options, -1 selects the broker's default, so they are omitted. For the retention, it means unlimited.
+    // For the first two options, -1 selects the broker's default, so they are omitted. For the
+    // retention, it means unlimited.
     let connector = connector_json(&[
         ("topic.creation.default.partitions", "-1"),
         ("topic.creation.default.replication.factor", "-1"),
@@ -331,7 +345,8 @@ fn unlimited_retention_of_new_topics_is_imported() {
 
 #[test]
 fn sslmode_allow_omits_the_root_certificate_in_either_case() {
-    // With `allow`, the JDBC driver ignores the root certificate, whereas libpq would use it to verify the server.
+    // With `allow`, the JDBC driver ignores the root certificate, whereas libpq would use it to
+    // verify the server.
     for mode in ["allow", "ALLOW"] {
         let connector =
             connector_json(&[("database.sslmode", mode), ("database.sslrootcert", "/ca.pem")]);

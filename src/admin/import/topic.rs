@@ -1,7 +1,9 @@
-//! Converts the EventRouter's `route.topic.regex` and `route.topic.replacement` to a route's topic, for `pgoutbox import`.
+//! Converts the EventRouter's `route.topic.regex` and `route.topic.replacement` to a route's topic,
+//! for `pgoutbox import`.
 //!
-//! Debezium matches the regular expression against the *routing column*, which pgoutbox treats as the aggregate type. The
-//! replacement refers to the capture groups in Java's syntax. A RegexRouter transform can then rename the result.
+//! Debezium matches the regular expression against the *routing column*, which pgoutbox treats as
+//! the aggregate type. The replacement refers to the capture groups in Java's syntax. A RegexRouter
+//! transform can then rename the result.
 //!
 //! A placeholder that names no capture group may be a reference to a variable, such as `${STAGE}`.
 
@@ -30,11 +32,13 @@ pub(super) struct ImportedTopic {
 /// A part of the replacement.
 enum ReplacementPart {
     Text(String),
-    /// The name or number after a dollar sign. It refers to a capture group if there is one, and otherwise to a variable.
+    /// The name or number after a dollar sign. It refers to a capture group if there is one, and
+    /// otherwise to a variable.
     Placeholder(String),
 }
 
-/// Returns the route's topic that gives the same names as `router`. Fails if the regular expression or its replacement is invalid.
+/// Returns the route's topic that gives the same names as `router`. Fails if the regular expression
+/// or its replacement is invalid.
 pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigError> {
     let regex = router.get("route.topic.regex");
     let replacement = router.get("route.topic.replacement");
@@ -59,7 +63,8 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
             return Err(setting.unknown_name_error("group", name, &known));
         }
     }
-    // `{{` starts an expression that a tool such as Helm has yet to render, so the actual replacement is unknown.
+    // `{{` starts an expression that a tool such as Helm has yet to render, so the actual
+    // replacement is unknown.
     if let Some(setting) = replacement.filter(|setting| setting.value.contains("{{")) {
         let problem = format!("is a template: pass its value with `--set {}=VALUE`", setting.name);
         return Err(setting.invalid(&problem));
@@ -104,7 +109,8 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
     })
 }
 
-/// Returns the topic setting that applies `router` to the template `from`, or `None` if a route cannot express it.
+/// Returns the topic setting that applies `router` to the template `from`, or `None` if a route
+/// cannot express it.
 fn apply_regex_router(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
     let groups = capture_groups(router.regex).ok()?;
     let parts = parse_replacement(router.replacement);
@@ -148,8 +154,8 @@ fn capture_groups(regex: &str) -> Result<Vec<String>, String> {
     Ok((0..regex.captures_len()).map(|number| number.to_string()).chain(names).collect())
 }
 
-/// Splits a replacement into text and placeholders, `$1` or `${name}`. It also accepts `$${name}` and `\${name}`, the
-/// escaped forms that Debezium Server requires.
+/// Splits a replacement into text and placeholders, `$1` or `${name}`. It also accepts `$${name}`
+/// and `\${name}`, the escaped forms that Debezium Server requires.
 fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
     let mut parts = Vec::new();
     let mut text = String::new();
@@ -159,7 +165,8 @@ fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
         // Drop the escapes: any backslash before the dollar sign, and any repetition of that sign.
         text.push_str(before.trim_end_matches('\\'));
         let after = from_dollar.trim_start_matches('$');
-        // Without braces, a placeholder is either a one-digit group number, or a variable such as `$NAME` for envsubst or Compose.
+        // Without braces, a placeholder is either a one-digit group number, or a variable such as
+        // `$NAME` for envsubst or Compose.
         let unbraced_length = match after.starts_with(|c: char| c.is_ascii_digit()) {
             true => 1,
             false => {
@@ -181,8 +188,8 @@ fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
     parts
 }
 
-/// Joins `parts` into a route template. `format_group` renders each placeholder that is one of the capture `groups`, and
-/// the others become variable references.
+/// Joins `parts` into a route template. `format_group` renders each placeholder that is one of the
+/// capture `groups`, and the others become variable references.
 fn render_replacement(
     parts: &[ReplacementPart],
     groups: &[String],

@@ -1,5 +1,5 @@
-//! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a connector inherits: the
-//! converters and the producer's properties.
+//! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a
+//! connector inherits: the converters and the producer's properties.
 
 use super::options::{Options, Setting};
 use crate::config::{ConfigError, Scalar, Tree};
@@ -39,8 +39,9 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Reads a worker from properties, or from the environment variables of a container with this `image`. Each entry's `path`
-    /// is its name. Returns `None` if the entries do not configure a worker.
+    /// Reads a worker from properties, or from the environment variables of a container with this
+    /// `image`. Each entry's `path` is its name. Returns `None` if the entries do not configure
+    /// a worker.
     pub(super) fn from_entries(
         entries: &[Scalar],
         image: Option<&str>,
@@ -72,8 +73,8 @@ impl Worker {
         Ok(is_worker.then_some(worker))
     }
 
-    /// Applies the unprefixed variables as the entry point of Debezium's image does. For example, it overwrites
-    /// `CONNECT_KEY_CONVERTER` with `KEY_CONVERTER` or its default.
+    /// Applies the unprefixed variables as the entry point of Debezium's image does. For example,
+    /// it overwrites `CONNECT_KEY_CONVERTER` with `KEY_CONVERTER` or its default.
     fn apply_debezium_entry_point(&mut self, entries: &[Scalar]) {
         for variable in UNPREFIXED_VARIABLES {
             let name = property_name(variable);
@@ -142,7 +143,8 @@ impl Worker {
             set_default("sasl.oauthbearer.token.endpoint.url", url);
         }
 
-        // Certificates and keys are in Kubernetes secrets, so environment variables must supply them.
+        // Certificates and keys are in Kubernetes secrets, so environment variables must supply
+        // them.
         if spec.at("tls.trustedCertificates").is_some() {
             set_default("ssl.truststore.certificates", "${env:KAFKA_CA_PEM}");
         }
@@ -159,13 +161,15 @@ impl Worker {
         // A connector that names a converter class inherits none of that converter's options.
         let inherited_converters: Vec<&str> =
             CONVERTER_OPTIONS.into_iter().filter(|name| !connector_sets(name)).collect();
-        // The worker's top-level security options are meant for its internal topics. They also work for the connector's producer,
-        // unless the producer has other brokers or its own security protocol.
+        // The worker's top-level security options are meant for its internal topics. They also work
+        // for the connector's producer, unless the producer has other brokers or its own
+        // security protocol.
         let shares_login = !connector_sets("producer.override.bootstrap.servers")
             && !connector_sets("producer.override.security.protocol")
             && self.options.value("producer.security.protocol").is_none();
 
-        // `fallbacks` collects the worker's top-level connection settings. They only fill in what its `producer.…` options leave unset.
+        // `fallbacks` collects the worker's top-level connection settings. They only fill in what
+        // its `producer.…` options leave unset.
         let mut fallbacks = Vec::new();
         for setting in &self.options.settings {
             let name = setting.name.as_str();
@@ -188,8 +192,8 @@ impl Worker {
     }
 }
 
-/// Converts a variable name to its property name, as the images of Confluent and Debezium do. One underscore stands for
-/// a dot, two for an underscore, and three for a dash.
+/// Converts a variable name to its property name, as the images of Confluent and Debezium do. One
+/// underscore stands for a dot, two for an underscore, and three for a dash.
 fn property_name(variable: &str) -> String {
     let words = variable.to_ascii_lowercase().replace("___", "-");
     words.split("__").map(|word| word.replace('_', ".")).collect::<Vec<_>>().join("_")

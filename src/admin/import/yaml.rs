@@ -1,7 +1,7 @@
 //! Writes the YAML of generated configuration files, such as that of `pgoutbox import`.
 //!
-//! Short maps and lists stay on one line, and entries can have comments. Keys and values are quoted where necessary, so
-//! that any text is read back unchanged.
+//! Short maps and lists stay on one line, and entries can have comments. Keys and values are quoted
+//! where necessary, so that any text is read back unchanged.
 
 use serde_json::json;
 
@@ -105,7 +105,8 @@ impl From<Vec<Node>> for Node {
     }
 }
 
-/// Appends a commented-out `retention` to an entry of `source.postgres.tables`, which is either a name or a map.
+/// Appends a commented-out `retention` to an entry of `source.postgres.tables`, which is either a
+/// name or a map.
 pub fn with_suggested_retention(table: Node) -> Node {
     let mut table = match table {
         Node::Map(map) => map,
@@ -125,13 +126,15 @@ pub fn render(map: &Mapping) -> String {
     out
 }
 
-/// Formats `text` as wrapped comment lines. Each `\n` starts a new line, and a list item (`- …`) gets a hanging indent.
+/// Formats `text` as wrapped comment lines. Each `\n` starts a new line, and a list item (`- …`)
+/// gets a hanging indent.
 pub fn comment(indent: usize, text: &str) -> String {
     let mut out = String::new();
     for paragraph in text.split('\n') {
         let hanging_indent = if paragraph.starts_with("- ") { "  " } else { "" };
         let mut line = format!("{:indent$}#", "");
-        // Unprintable characters become spaces, because a carriage return, for example, would end the comment.
+        // Unprintable characters become spaces, because a carriage return, for example, would end
+        // the comment.
         let is_blank = |c: char| c == ' ' || is_unprintable(c);
         for word in paragraph.split(is_blank).filter(|word| !word.is_empty()) {
             if line.chars().count() + 1 + word.chars().count() > MAX_LINE_CHARS {
@@ -148,8 +151,8 @@ pub fn comment(indent: usize, text: &str) -> String {
     out
 }
 
-/// Writes one entry per line, with the keys at column `indent`. `list_marker` is `- ` if the map is a list item, and
-/// otherwise empty. It is written within the indentation of the first key.
+/// Writes one entry per line, with the keys at column `indent`. `list_marker` is `- ` if the map is
+/// a list item, and otherwise empty. It is written within the indentation of the first key.
 fn write_map(out: &mut String, map: &Mapping, indent: usize, list_marker: &str) {
     for (index, entry) in map.0.iter().enumerate() {
         let list_marker = if index == 0 { list_marker } else { "" };
@@ -164,7 +167,8 @@ fn write_map(out: &mut String, map: &Mapping, indent: usize, list_marker: &str) 
     }
 }
 
-/// Writes the value of a key at column `indent`: on the same line if it fits, and otherwise below it.
+/// Writes the value of a key at column `indent`: on the same line if it fits, and otherwise below
+/// it.
 fn write_value(out: &mut String, value: &Node, indent: usize) {
     if let Some(line) = inline(value).filter(|line| fits(value, line, indent)) {
         out.push_str(&format!(" {line}\n"));
@@ -189,13 +193,15 @@ fn write_value(out: &mut String, value: &Node, indent: usize) {
     }
 }
 
-/// Whether `line`, the inline form of `value`, may follow its key. A scalar always does, because it cannot be split.
+/// Whether `line`, the inline form of `value`, may follow its key. A scalar always does, because it
+/// cannot be split.
 fn fits(value: &Node, line: &str, indent: usize) -> bool {
     matches!(value, Node::Null | Node::Text(_))
         || indent + line.len() < MAX_LINE_CHARS - KEY_ALLOWANCE_CHARS
 }
 
-/// Formats `value` on one line. Returns `None` if it has nested collections, comments or too many map entries.
+/// Formats `value` on one line. Returns `None` if it has nested collections, comments or too many
+/// map entries.
 fn inline(value: &Node) -> Option<String> {
     match value {
         Node::Null => Some("null".to_owned()),
@@ -233,7 +239,8 @@ fn scalar(text: &str, context: ScalarContext) -> String {
     if is_plain(text, context) {
         text.to_owned()
     } else if text.contains(is_unprintable) {
-        // A JSON string is also a valid YAML string. `escape` handles the unprintable characters that JSON allows.
+        // A JSON string is also a valid YAML string. `escape` handles the unprintable characters
+        // that JSON allows.
         escape(&json!(text).to_string()).into_owned()
     } else if text.contains(['"', '\\']) {
         format!("'{}'", text.replace('\'', "''"))

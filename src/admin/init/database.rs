@@ -1,5 +1,5 @@
-//! Runs the steps of `pgoutbox init` on a PostgreSQL server. Each step first checks whether it is needed, so that the
-//! command can be repeated.
+//! Runs the steps of `pgoutbox init` on a PostgreSQL server. Each step first checks whether it is
+//! needed, so that the command can be repeated.
 //!
 //! `options.is_manual` is true for `pgoutbox init`, whose operator can be asked through `observer`,
 //! and false for an unattended `run --init`. A `backfill` value is `Some(true)` for
@@ -8,8 +8,8 @@
 //! The functions of `live` run their SQL on the connected database, instead of writing it into a
 //! script.
 //!
-//! This file has the order of the steps, and those for outbox tables, the publication and grants. The submodules add
-//! the others as methods of [`Init`]:
+//! This file has the order of the steps, and those for outbox tables, the publication and grants.
+//! The submodules add the others as methods of [`Init`]:
 //!
 //! | Module | Steps |
 //! |---|---|
@@ -96,7 +96,8 @@ pub(super) async fn run_steps(
 
     init.ensure_outbox_tables().await?;
     if options.create_table {
-        // Verify again, because the column that assigns rows to shards could not be checked while its table was missing.
+        // Verify again, because the column that assigns rows to shards could not be checked while
+        // its table was missing.
         shards::verify(session, &config.source).await?;
     }
 
@@ -147,8 +148,9 @@ pub(super) async fn run_steps(
     }
     init.record_schedule_columns().await?;
 
-    // A role without the REPLICATION attribute may still be able to replicate, because managed services use role
-    // memberships instead. So `init` tries to connect, and only warns: granting the privilege is left to a superuser.
+    // A role without the REPLICATION attribute may still be able to replicate, because managed
+    // services use role memberships instead. So `init` tries to connect, and only warns:
+    // granting the privilege is left to a superuser.
     if !may_replicate {
         let mut findings = [check::check_replication_connection(&context).await];
         preflight::adapt_fixes_to_provider(&mut findings, session).await;
@@ -169,7 +171,8 @@ struct Init<'a> {
     admin: &'a Settings,
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,
-    /// Whether existing rows are backfilled, or `None` until that is decided. All shards share it, so the operator is asked once.
+    /// Whether existing rows are backfilled, or `None` until that is decided. All shards share it,
+    /// so the operator is asked once.
     backfill_choice: &'a Cell<Option<bool>>,
 }
 
@@ -200,7 +203,8 @@ impl Init<'_> {
         self.report("warning", &format!("{subject} {message}{fix}"))
     }
 
-    /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is set.
+    /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is
+    /// set.
     async fn ensure_outbox_tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = self.context.catalog().await?;
@@ -241,8 +245,9 @@ impl Init<'_> {
 
     /// Creates or repairs the publication, and fails if it still does not cover the outbox tables.
     ///
-    /// `live::change_publication` rejects a change that would break the application's updates and deletes on a table without
-    /// a replica identity. Its last argument exempts the tables on which updates and deletes fail already.
+    /// `live::change_publication` rejects a change that would break the application's updates and
+    /// deletes on a table without a replica identity. Its last argument exempts the tables on
+    /// which updates and deletes fail already.
     async fn ensure_publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -266,7 +271,8 @@ impl Init<'_> {
                 live::change_publication(session, config, &catalog, &error_context, &sql, &[])
                     .await;
             created.map_err(|failure| match &config.file {
-                // The usual fix suggests `init --print`, which needs a configuration file. A trial has none, so its fix quotes the SQL.
+                // The usual fix suggests `init --print`, which needs a configuration file. A trial
+                // has none, so its fix quotes the SQL.
                 None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                     failure.fix(publication::create_as_administrator_fix(&sql))
                 }
@@ -275,14 +281,15 @@ impl Init<'_> {
             self.report("created", &format!("publication {name}"))?;
         }
 
-        // A running relay streams a table as soon as it is published, and must by then be able to backfill its earlier rows.
+        // A running relay streams a table as soon as it is published, and must by then be able to
+        // backfill its earlier rows.
         let mut coverage = preflight::coverage(session, config, &catalog).await?;
         if !coverage.omissions.is_empty() {
             self.grant_outbox_privileges().await?;
         }
 
-        // Three things are repaired: a shard's row filter, missing tables, and the published operations. Any other
-        // restriction of the publication is assumed to be deliberate.
+        // Three things are repaired: a shard's row filter, missing tables, and the published
+        // operations. Any other restriction of the publication is assumed to be deliberate.
         if coverage.has_wrong_filter {
             let filters = catalog.shard_predicates();
             let sql = publication::set_tables_sql(name, &filters);
@@ -297,7 +304,8 @@ impl Init<'_> {
         let missing_tables = &coverage.unlisted;
         let mut statements = Vec::new();
         for (table, filter) in missing_tables {
-            // `ONLY` excludes inheritance children, which have their own entries if they are missing too.
+            // `ONLY` excludes inheritance children, which have their own entries if they are
+            // missing too.
             statements.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
                 escape_identifier(name),
@@ -342,8 +350,8 @@ impl Init<'_> {
         }
     }
 
-    /// Fails if a new relay would use another relay's publication without `--share-publication`, because a change for one
-    /// relay would affect both.
+    /// Fails if a new relay would use another relay's publication without `--share-publication`,
+    /// because a change for one relay would affect both.
     async fn check_publication_sharing(&self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         if let Some(slot) = &config.source.slot
@@ -358,7 +366,8 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Grants the privileges on the outbox tables and their schemas, unless `init` is connected as the relay's role.
+    /// Grants the privileges on the outbox tables and their schemas, unless `init` is connected as
+    /// the relay's role.
     async fn grant_outbox_privileges(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session, .. } = self.context;
         if live::find_role(session, &settings.user).await?.is_some_and(|role| role.is_current) {
@@ -377,7 +386,8 @@ impl Init<'_> {
         self.grant_missing(grants(config, &tables, settings)).await
     }
 
-    /// Grants the missing privileges. Each pair has a `GRANT` statement, and a query that tests whether it is in effect.
+    /// Grants the missing privileges. Each pair has a `GRANT` statement, and a query that tests
+    /// whether it is in effect.
     async fn grant_missing(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
         let session = self.context.session;
         for (grant, test_query) in grants {

@@ -1,5 +1,6 @@
-//! Implements `pgoutbox init --inbox`, which creates the table `pgoutbox.inbox` in a consumer's database. The consumer
-//! records the events that it has handled there, to detect duplicates. [`script`] returns the SQL instead of running it.
+//! Implements `pgoutbox init --inbox`, which creates the table `pgoutbox.inbox` in a consumer's
+//! database. The consumer records the events that it has handled there, to detect duplicates.
+//! [`script`] returns the SQL instead of running it.
 
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
@@ -20,7 +21,8 @@ pub async fn create(
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let session = client::connect(settings, APPLICATION_NAME).await?;
-    // The inbox needs no logical replication, so the server only has to meet the requirements of polling.
+    // The inbox needs no logical replication, so the server only has to meet the requirements of
+    // polling.
     let server_finding = check_server(&session, settings, SourceMode::Table).await?;
     if server_finding.severity == Level::Error {
         return Err(server_finding.to_failure());

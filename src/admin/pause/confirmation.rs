@@ -1,7 +1,8 @@
 //! Waits until every running shard has acknowledged the change that `pgoutbox pause` or
 //! `pgoutbox resume` has stored.
 //!
-//! A shard that holds neither its slot nor its lease needs no acknowledgement, because it reads the pauses before it sends again.
+//! A shard that holds neither its slot nor its lease needs no acknowledgement, because it reads the
+//! pauses before it sends again.
 
 use std::time::Duration;
 
@@ -37,8 +38,8 @@ pub enum Confirmation {
     Pending(String),
 }
 
-/// Waits for the acknowledgements of `change`, and returns [`Confirmation::Pending`] after `limit`. Fails if a sink leaves the
-/// `expected` state meanwhile.
+/// Waits for the acknowledgements of `change`, and returns [`Confirmation::Pending`] after `limit`.
+/// Fails if a sink leaves the `expected` state meanwhile.
 pub async fn until_confirmed(
     config: &Config,
     change: &PauseChange,

@@ -7,7 +7,8 @@ use crate::outbox::OutboxEvent;
 use crate::primitives::unit::counted;
 use crate::routing::{Destination, ResendRedirect, Router, SinkIndex};
 
-/// How many destinations of one sink are counted separately. A templated route can give every event its own destination.
+/// How many destinations of one sink are counted separately. A templated route can give every event
+/// its own destination.
 const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 
 /// The number of selected events for each expected outcome.
@@ -26,7 +27,8 @@ pub struct ResendForecast {
     pub parked: u64,
     /// The events that the routes drop, or give no destination.
     pub unrouted: u64,
-    /// The events that the redirect cannot apply to, such as those for RabbitMQ when it names a topic.
+    /// The events that the redirect cannot apply to, such as those for RabbitMQ when it names a
+    /// topic.
     pub not_redirectable: u64,
     /// The selected events that do not match the filter, but come after a matching event with the
     /// same ordering key.
@@ -112,7 +114,8 @@ impl ResendForecast {
         ))
     }
 
-    /// Returns the routed destinations, those with the most events first. Each sink has at most [`MAX_DESTINATIONS_PER_SINK`].
+    /// Returns the routed destinations, those with the most events first. Each sink has at most
+    /// [`MAX_DESTINATIONS_PER_SINK`].
     pub fn destinations(&self) -> Vec<DestinationCount<'_>> {
         let mut destinations = Vec::new();
         for (&sink, counts) in &self.by_destination {
@@ -127,7 +130,8 @@ impl ResendForecast {
         destinations
     }
 
-    /// Applies the redirect, if any, to `routed`. Returns `None` if it names another kind of destination.
+    /// Applies the redirect, if any, to `routed`. Returns `None` if it names another kind of
+    /// destination.
     fn actual_destination(&self, routed: &Destination) -> Option<Destination> {
         match &self.redirect {
             Some(redirect) => redirect.redirect(routed),

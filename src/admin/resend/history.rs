@@ -1,10 +1,12 @@
-//! Compares a new resend with the relay's previous one, so that an operator notices a repeated command.
+//! Compares a new resend with the relay's previous one, so that an operator notices a repeated
+//! command.
 
 use crate::postgres::jobs::resend::{ResendFilter, ResendJob};
 use crate::primitives::advice::RESEND;
 use crate::primitives::timestamp::Timestamp;
 
-/// Returns a warning for the plan of `new`, if `previous` is still running or has sent some of the same events.
+/// Returns a warning for the plan of `new`, if `previous` is still running or has sent some of the
+/// same events.
 pub(super) fn note_on_previous(previous: &ResendJob, new: &ResendJob) -> Option<String> {
     let is_still_running = previous.is_open();
     if is_still_running {
@@ -14,7 +16,8 @@ pub(super) fn note_on_previous(previous: &ResendJob, new: &ResendJob) -> Option<
     }
     let has_same_destination = previous.to == new.to;
     let has_same_filter = without_period(&previous.filter) == without_period(&new.filter);
-    // An age such as `--since 2h` gives a different period each time, so the periods only need to overlap.
+    // An age such as `--since 2h` gives a different period each time, so the periods only need to
+    // overlap.
     let periods_overlap = starts_before(previous.filter.since, end_of_period(new))
         && starts_before(new.filter.since, end_of_period(previous));
     let is_repeated =
@@ -32,7 +35,8 @@ fn without_period(filter: &ResendFilter) -> ResendFilter {
     ResendFilter { since: None, until: None, ..filter.clone() }
 }
 
-/// Returns the end of the period that the job selects. Without `--until`, that is the time of the request.
+/// Returns the end of the period that the job selects. Without `--until`, that is the time of the
+/// request.
 fn end_of_period(job: &ResendJob) -> Timestamp {
     job.filter.until.unwrap_or(job.asked_at)
 }

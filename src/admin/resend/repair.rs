@@ -1,4 +1,5 @@
-//! Plans the resends that repair incomplete keys, and removes the entries that an operator dismisses, for `pgoutbox resend`.
+//! Plans the resends that repair incomplete keys, and removes the entries that an operator
+//! dismisses, for `pgoutbox resend`.
 //!
 //! An `IncompleteEntry` records the first event that a resend did not deliver for a key, in
 //! `missing`, and that resend's redirect, in `to`. An entry without a key means that any key of its
@@ -14,11 +15,14 @@ use crate::routing::ResendRedirect;
 impl ResendOptions {
     /// Returns the resends that repair `entries`, each with the entries that it covers.
     ///
-    /// A table that has an entry without a key is resent completely. The remaining entries share one resend per redirect.
+    /// A table that has an entry without a key is resent completely. The remaining entries share
+    /// one resend per redirect.
     pub fn plan_repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
-        // Entries with the same scope share a resend. The scope is the redirect, and the table if all of it is resent.
+        // Entries with the same scope share a resend. The scope is the redirect, and the table if
+        // all of it is resent.
         let scope_of = |entry: &IncompleteEntry| {
-            // A rerouted entry concerns a destination that the routes no longer use, so no resend can repair it.
+            // A rerouted entry concerns a destination that the routes no longer use, so no resend
+            // can repair it.
             let needs_whole_table = entries.iter().any(|other| {
                 other.key.is_none()
                     && !other.is_rerouted()
@@ -53,21 +57,24 @@ impl ResendOptions {
         repairs
     }
 
-    /// Selects the first missing event of each entry. The resend adds the later events of each key itself.
+    /// Selects the first missing event of each entry. The resend adds the later events of each key
+    /// itself.
     fn from_first_missing(entries: &[IncompleteEntry]) -> Self {
         let row = |entry: &IncompleteEntry| SelectedRow {
             table: entry.table.to_string(),
             id: entry.missing.event.clone(),
             created_at: None,
         };
-        // The resend's ID filter compares a `char(n)` ID without its padding, so the trimmed form is listed too.
+        // The resend's ID filter compares a `char(n)` ID without its padding, so the trimmed form
+        // is listed too.
         let mut ids: Vec<_> = entries
             .iter()
             .flat_map(|entry| [&*entry.missing.event, entry.missing.event.trim_end_matches(' ')])
             .map(str::to_owned)
             .collect();
         ids.dedup();
-        // `ids` alone would also select another table's row with the same ID, so `rows` names each row together with its table.
+        // `ids` alone would also select another table's row with the same ID, so `rows` names each
+        // row together with its table.
         Self { ids, rows: Some(entries.iter().map(row).collect()), ..Self::default() }
     }
 }

@@ -15,7 +15,8 @@ use crate::primitives::failure::Failure;
 const USE_OTHER_PUBLICATION_FIX: &str = "set a different `source.postgres.publication`";
 
 impl ReshardPlan<'_> {
-    /// Fails if the reshard is impossible. Otherwise, returns the reason why the handover would currently have to wait, if any.
+    /// Fails if the reshard is impossible. Otherwise, returns the reason why the handover would
+    /// currently have to wait, if any.
     pub(super) async fn validate(&self) -> Result<Option<String>, Failure> {
         let session = &self.session;
         let source = &self.config.source;
@@ -32,8 +33,9 @@ impl ReshardPlan<'_> {
             }
         }
 
-        // The configuration must still divide the rows as the stored set does. This is not checked when merging into one polling relay,
-        // which continues from the slowest shard's progress, and so does not need the column that assigns rows to shards.
+        // The configuration must still divide the rows as the stored set does. This is not checked
+        // when merging into one polling relay, which continues from the slowest shard's
+        // progress, and so does not need the column that assigns rows to shards.
         if target_count > 1 || is_wal_mode {
             shards::verify(
                 session,
@@ -46,7 +48,8 @@ impl ReshardPlan<'_> {
         let handover = Handover::read(session, &old_shards, new_shards).await?;
         handover.check_preconditions()?;
 
-        // Each shard gets a new publication, so any row filter or column list in the unsharded relay's publication would be lost.
+        // Each shard gets a new publication, so any row filter or column list in the unsharded
+        // relay's publication would be lost.
         if is_wal_mode && self.current_count == 1 {
             let unsharded = self.config.for_shard(Shard::UNSHARDED);
             let catalog = Catalog::read(session, &unsharded.source, /* known */ Vec::new()).await?;
@@ -78,7 +81,8 @@ impl ReshardPlan<'_> {
             if let Some(key) = table.valid_shard_key() {
                 table.resolver.check_shard_column(&key.column)?;
             }
-            // Without a shard key, the new relay is unsharded. A filter in its publication would omit rows that the shards deliver.
+            // Without a shard key, the new relay is unsharded. A filter in its publication would
+            // omit rows that the shards deliver.
             if table.shard_key.is_none()
                 && let Some(filter) = &table.filter
             {

@@ -23,7 +23,8 @@ const TYPE_ALIASES: [(&str, &str); 7] = [
     ("blob", "bytea"),
 ];
 
-/// Builds the event for the test's `row`. Fails if the table is unknown, a value does not suit its type, or a required column is missing.
+/// Builds the event for the test's `row`. Fails if the table is unknown, a value does not suit its
+/// type, or a required column is missing.
 pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEvent, ConfigError> {
     let mut columns = Vec::new();
     let mut texts = Vec::new();
@@ -54,8 +55,9 @@ pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEve
     Ok(OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) })
 }
 
-/// Returns the configuration for the test's `table`, which names an outbox table or a prefix of `pg_logical_emit_message`.
-/// The test may omit `table` if the source has a single table or prefix, and no table patterns.
+/// Returns the configuration for the test's `table`, which names an outbox table or a prefix of
+/// `pg_logical_emit_message`. The test may omit `table` if the source has a single table or prefix,
+/// and no table patterns.
 fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigError> {
     let invalid = |message: String| ConfigError::invalid(test.location, message);
     let Some(name) = test.table.as_deref() else {
@@ -65,7 +67,8 @@ fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, 
         };
     };
 
-    // The name is tried as a table, and then as a prefix. The configuration represents a prefix as a table with an empty schema name.
+    // The name is tried as a table, and then as a prefix. The configuration represents a prefix as
+    // a table with an empty schema name.
     let as_table = name.split_once('.').unwrap_or(("public", name));
     let as_message_prefix = ("", name);
     for (schema, table) in [as_table, as_message_prefix] {
@@ -80,7 +83,8 @@ fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, 
     Err(invalid(format!("the configuration has no table `{name}`")))
 }
 
-/// Returns the type OID of a column. It is inferred from the sample, unless `declared`, the test's `types`, names it.
+/// Returns the type OID of a column. It is inferred from the sample, unless `declared`, the test's
+/// `types`, names it.
 fn type_of(sample: &SampleValue, declared: &[SampleValue]) -> Result<u32, ConfigError> {
     if let Some(SampleValue { text, location, .. }) =
         declared.iter().find(|it| it.name == sample.name)
@@ -108,7 +112,8 @@ fn type_of(sample: &SampleValue, declared: &[SampleValue]) -> Result<u32, Config
     })
 }
 
-/// Converts a value to PostgreSQL's text output format. The error completes the sentence "The column must be …".
+/// Converts a value to PostgreSQL's text output format. The error completes the sentence "The
+/// column must be …".
 fn to_postgres_text(text: &str, type_oid: u32) -> Result<String, &'static str> {
     Ok(match (type_oid, text) {
         (types::BOOL, "true" | "t") => "t".to_owned(),
@@ -120,15 +125,18 @@ fn to_postgres_text(text: &str, type_oid: u32) -> Result<String, &'static str> {
             return Err("valid JSON");
         }
         (types::TIMESTAMP | types::TIMESTAMPTZ, _) => {
-            // The input can have PostgreSQL's format, or the RFC 3339 format from which `Timestamp` deserializes.
+            // The input can have PostgreSQL's format, or the RFC 3339 format from which `Timestamp`
+            // deserializes.
             let time = time_micros(text.as_bytes()).map(Timestamp::from_micros);
             let time = time
                 .or_else(|| serde_json::from_value(text.into()).ok())
                 .ok_or("a time, as in `2026-01-31T12:00:00Z`")?;
-            // A `Timestamp` is displayed in UTC and always with a fraction, as in `2026-01-31T12:00:00.000000Z`.
+            // A `Timestamp` is displayed in UTC and always with a fraction, as in
+            // `2026-01-31T12:00:00.000000Z`.
             let time = time.to_string().replace('T', " ");
             let zone = if type_oid == types::TIMESTAMPTZ { "+00" } else { "" };
-            // PostgreSQL omits trailing zeros of the fraction, so `12:00:00.000000Z` becomes `12:00:00`.
+            // PostgreSQL omits trailing zeros of the fraction, so `12:00:00.000000Z` becomes
+            // `12:00:00`.
             format!("{}{zone}", time.trim_end_matches(['Z', '0']).trim_end_matches('.'))
         }
         _ => text.to_owned(),

@@ -1,4 +1,5 @@
-//! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the operator's next step.
+//! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the
+//! operator's next step.
 //!
 //! The parent module gathers the facts, and then calls the method of [`TracedEvent`] for the state
 //! that it has found.
@@ -27,7 +28,8 @@ pub enum EventState {
     DeadLettered,
     Dropped,
     Skipped,
-    /// The audit found no receipt for the row, and an operator has accepted that it will not be sent.
+    /// The audit found no receipt for the row, and an operator has accepted that it will not be
+    /// sent.
     Accepted,
     /// A row filter excludes the row, so it is not an event of this relay.
     Excluded,
@@ -37,7 +39,8 @@ pub enum EventState {
     Unknown,
 }
 
-/// Everything that is known about one event. A field is `None` if it is unknown or does not apply to the state.
+/// Everything that is known about one event. A field is `None` if it is unknown or does not apply
+/// to the state.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TracedEvent {
     pub id: String,
@@ -72,7 +75,8 @@ pub struct TracedEvent {
     /// Why `--record` could not read the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record_error: Option<String>,
-    /// Whether the relay has several tables. A suggested command then needs `--table`, because tables can share IDs.
+    /// Whether the relay has several tables. A suggested command then needs `--table`, because
+    /// tables can share IDs.
     #[serde(skip)]
     pub(super) has_other_tables: bool,
 }
@@ -82,7 +86,8 @@ impl TracedEvent {
         Self { id: id.to_owned(), table: table.map(str::to_owned), ..Self::default() }
     }
 
-    /// Describes an event in a schedule table. After an error, its move to the outbox is retried unless the row `has_failed`.
+    /// Describes an event in a schedule table. After an error, its move to the outbox is retried
+    /// unless the row `has_failed`.
     pub(super) fn scheduled(table: &ScheduleTable, row: ScheduledRow) -> Self {
         let ScheduledRow { id, deliver_at, error, has_failed } = row;
         let description = match (&error, has_failed) {
@@ -100,8 +105,8 @@ impl TracedEvent {
         event.with_state(EventState::Scheduled, &description)
     }
 
-    /// Describes an event in `pgoutbox.parked`. If it waits behind others, `blocking_event` is the ID of the first of
-    /// them, and the reason why that one was rejected.
+    /// Describes an event in `pgoutbox.parked`. If it waits behind others, `blocking_event` is the
+    /// ID of the first of them, and the reason why that one was rejected.
     pub(super) fn from_parked(
         parked: ParkedEventSummary,
         blocking_event: Option<(String, Option<String>)>,
@@ -175,14 +180,15 @@ impl TracedEvent {
 
     /// Describes an event that is in flight or not read yet.
     ///
-    /// `in_memory` counts the matching events in the relay's memory, and is `None` if no relay has answered. `gap` is the
-    /// reason why the table awaits a backfill, if it does.
+    /// `in_memory` counts the matching events in the relay's memory, and is `None` if no relay has
+    /// answered. `gap` is the reason why the table awaits a backfill, if it does.
     pub(super) fn unsettled(self, in_memory: Option<ParkedAnswer>, gap: Option<&str>) -> Self {
         let event = Self {
             next_step: Some(format!("`{WAIT}`; if that times out, `{STATUS}` shows the cause")),
             ..self
         };
-        // `waiting` counts the matching events that are held after a rejection, and `events` counts those in flight.
+        // `waiting` counts the matching events that are held after a rejection, and `events` counts
+        // those in flight.
         match (in_memory, gap) {
             (Some(found), _) if found.waiting > 0 => event.with_state(
                 EventState::InFlight,
@@ -204,13 +210,15 @@ impl TracedEvent {
         }
     }
 
-    /// Returns whether `receipt` records a delivery that happened after this event was parked or skipped.
+    /// Returns whether `receipt` records a delivery that happened after this event was parked or
+    /// skipped.
     pub(super) fn is_superseded_by(&self, receipt: &Receipt) -> bool {
         receipt.disposition.outcome == FinalOutcome::Delivered
             && self.at.is_none_or(|at| receipt.at > at)
     }
 
-    /// Describes a processed row that lacks its receipt. `audit_finding` is `None` until the audit has reported it.
+    /// Describes a processed row that lacks its receipt. `audit_finding` is `None` until the audit
+    /// has reported it.
     pub(super) fn unaccounted(self, audit_finding: Option<&UnaccountedRow>) -> Self {
         let found_at = audit_finding.map(|it| it.found_at);
         let selection =
@@ -243,8 +251,8 @@ impl TracedEvent {
         )
     }
 
-    /// Describes an event that has no receipt and is not known to need one. `since` is the time from which every event
-    /// has a receipt, if there is such a time.
+    /// Describes an event that has no receipt and is not known to need one. `since` is the time
+    /// from which every event has a receipt, if there is such a time.
     pub(super) fn unknown(self, since: Option<Timestamp>) -> Self {
         let description = match (since, self.has_row) {
             (Some(since), false) => format!(
@@ -271,7 +279,8 @@ impl TracedEvent {
             .with_state(EventState::Unknown, &description)
     }
 
-    /// Returns the command-line options that select this event: `--id`, and `--table` if that is needed.
+    /// Returns the command-line options that select this event: `--id`, and `--table` if that is
+    /// needed.
     fn selection_options<'a>(&'a self, table: Option<&'a String>) -> Vec<&'a str> {
         let mut options = vec!["--id", self.id.as_str()];
         if self.has_other_tables

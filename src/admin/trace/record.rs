@@ -1,6 +1,8 @@
-//! Reads a delivered event's record back from Kafka, at the offset in its receipt, for `pgoutbox trace --record`.
+//! Reads a delivered event's record back from Kafka, at the offset in its receipt, for `pgoutbox
+//! trace --record`.
 //!
-//! The record's ID header is checked where possible, because a recreated topic can have another event at that offset.
+//! The record's ID header is checked where possible, because a recreated topic can have another
+//! event at that offset.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -24,7 +26,8 @@ pub struct StoredRecord {
     pub key: Option<String>,
     pub headers: Vec<(String, Option<String>)>,
     pub value: Option<String>,
-    /// Whether the key, the value and all header values are in base64. They all are if any of them is not UTF-8.
+    /// Whether the key, the value and all header values are in base64. They all are if any of them
+    /// is not UTF-8.
     pub is_base64: bool,
     /// The key as JSON, if it could be decoded as Avro.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,8 +37,8 @@ pub struct StoredRecord {
     pub decoded_value: Option<Box<RawValue>>,
 }
 
-/// Reads the event's record. Returns `None` if the event has no Kafka offset, and fails if the record is gone or
-/// belongs to another event.
+/// Reads the event's record. Returns `None` if the event has no Kafka offset, and fails if the
+/// record is gone or belongs to another event.
 pub async fn read_record(
     config: &Config<PostgresConfig>,
     event: &TracedEvent,
@@ -76,13 +79,15 @@ pub async fn read_record(
                 "offset {offset} of partition {partition} holds another event: topic `{topic}` was recreated or truncated after this delivery"
             ));
             let mut options = vec!["--id", event.id.as_str()];
-            // If the relay has several tables, they can share IDs, so the command must name the table.
+            // If the relay has several tables, they can share IDs, so the command must name the
+            // table.
             if event.has_other_tables
                 && let Some(table) = &event.table
             {
                 options.extend(["--table", table.as_str()]);
             }
-            // Suggest `pgoutbox resend` as the fix, but only if the event's outbox row still exists, because a resend reads that row.
+            // Suggest `pgoutbox resend` as the fix, but only if the event's outbox row still
+            // exists, because a resend reads that row.
             let resend = RESEND.with_args(options);
             return Err(if event.has_row { failure.fix(format!("`{resend}`")) } else { failure });
         }
@@ -117,7 +122,8 @@ pub async fn read_record(
     }))
 }
 
-/// Returns the names of the routes' event ID headers, except those that another route uses for something else.
+/// Returns the names of the routes' event ID headers, except those that another route uses for
+/// something else.
 fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
     routes.iter().filter_map(RouteConfig::id_header).filter(|name| {
         routes.iter().all(|route| {
@@ -127,15 +133,17 @@ fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns whether `header` holds `id`, ignoring padding and the quotes or schema of Kafka Connect's converters.
-/// Returns `None` if they differ but the header may hold the ID in a binary encoding, as for `bytea` and `numeric`.
+/// Returns whether `header` holds `id`, ignoring padding and the quotes or schema of Kafka
+/// Connect's converters. Returns `None` if they differ but the header may hold the ID in a binary
+/// encoding, as for `bytea` and `numeric`.
 fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
     let expected = normalize_id_header(id.as_bytes());
     let found = normalize_id_header(header);
     let is_same = expected.trim_ascii_end() == found.trim_ascii_end();
     let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
     let is_bytea = id.starts_with("\\x");
-    // If the ID is a number and the header is not, the header may hold that number's bytes in base64.
+    // If the ID is a number and the header is not, the header may hold that number's bytes in
+    // base64.
     let may_be_encoded = is_bytea || (is_number(&expected) && !is_number(&found));
     if !is_same && may_be_encoded {
         return None;
@@ -143,8 +151,8 @@ fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
     Some(is_same)
 }
 
-/// Decodes the record's key or value from Avro to JSON, trying each Avro route that can send to `topic`. Returns
-/// `None` if none of them can decode it.
+/// Decodes the record's key or value from Avro to JSON, trying each Avro route that can send to
+/// `topic`. Returns `None` if none of them can decode it.
 async fn decode_avro(
     config: &Config<PostgresConfig>,
     topic: &str,
@@ -167,8 +175,8 @@ async fn decode_avro(
     None
 }
 
-/// Decodes the key or value with one route's Avro settings, or returns `None` if it does not match them. It uses the
-/// schema whose ID is in the record, which may be older than the route's.
+/// Decodes the key or value with one route's Avro settings, or returns `None` if it does not match
+/// them. It uses the schema whose ID is in the record, which may be older than the route's.
 async fn decode_avro_with_route(
     route: &RouteConfig,
     avro: &AvroConfig,
@@ -176,7 +184,8 @@ async fn decode_avro_with_route(
     record: &WholeRecord,
 ) -> Result<Option<String>, Failure> {
     let bytes = if avro.part == RecordPart::Key { &record.key } else { &record.value };
-    // Apicurio's serializers can put the schema ID in a header, whose name depends on the part and on the kind of ID.
+    // Apicurio's serializers can put the schema ID in a header, whose name depends on the part and
+    // on the kind of ID.
     let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
     let header_value = record.header(&schema_id_header).flatten();
     // The route's framing says whether the schema ID is a prefix or a header.
@@ -192,7 +201,8 @@ async fn decode_avro_with_route(
         return Ok(schema.decode(data));
     }
 
-    // Without a registry or a schema ID, use the route's own schemas. `load` stores them in the route, which is why it gets a copy.
+    // Without a registry or a schema ID, use the route's own schemas. `load` stores them in the
+    // route, which is why it gets a copy.
     let mut route = route.clone();
     registry::load(std::slice::from_mut(&mut route), registry::LoadPurpose::Command).await?;
     Ok(route.avro(avro.part).and_then(|it| it.decode(topic, schema_id, data)))

@@ -1,5 +1,5 @@
-//! Finds the outbox rows for `pgoutbox trace`. The same query evaluates the relay's stored state against each row, to
-//! tell whether the row is processed and whether it needs a receipt.
+//! Finds the outbox rows for `pgoutbox trace`. The same query evaluates the relay's stored state
+//! against each row, to tell whether the row is processed and whether it needs a receipt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::routing::Router;
 /// The maximum number of rows that are traced per table. The newest rows are chosen.
 const MAX_ROWS: usize = 20;
 
-/// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the column's type.
+/// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the
+/// column's type.
 const DATA_EXCEPTION_CLASS: &str = "22";
 
 pub(super) struct OutboxRow {
@@ -41,7 +42,8 @@ pub(super) struct OutboxRow {
     pub(super) is_processed: bool,
     /// Whether the row was written after the table's receipt horizon.
     pub(super) is_after_receipt_horizon: bool,
-    /// Whether the row must have a receipt once it is processed: it is after the receipt horizon, and is not exempt.
+    /// Whether the row must have a receipt once it is processed: it is after the receipt horizon,
+    /// and is not exempt.
     pub(super) needs_receipt: bool,
     xmin: Option<u32>,
 }
@@ -50,15 +52,16 @@ impl OutboxRow {
     /// Returns the criteria by which this row's receipt is found.
     pub(super) fn receipt_query(&self) -> WantedReceipt {
         let key = ReceiptKey::new(self.id.as_bytes(), self.created_at);
-        // `not_before` rules out the receipts from before the row's transaction, which belong to an earlier row with the same ID.
-        // A processed row gets no such bound, because an update after its delivery may have given it a newer `xmin`.
+        // `not_before` rules out the receipts from before the row's transaction, which belong to an
+        // earlier row with the same ID. A processed row gets no such bound, because an
+        // update after its delivery may have given it a newer `xmin`.
         let not_before = if self.is_processed { None } else { self.xmin };
         WantedReceipt { key, created: self.created_at, not_before }
     }
 }
 
-/// Casts `id` to each of the SQL `types`, and returns the server's output by type name. A type for which `id` is
-/// invalid is omitted.
+/// Casts `id` to each of the SQL `types`, and returns the server's output by type name. A type for
+/// which `id` is invalid is omitted.
 pub(super) async fn normalize_id(
     session: &SqlSession,
     id: &str,
@@ -80,8 +83,9 @@ pub(super) async fn normalize_id(
     Ok(found)
 }
 
-/// Returns the rows that `target` selects in the tables that `table_filter` includes, each table's in insertion order.
-/// `views` holds the stored state and the table descriptions of each of the `shards`, in the same order.
+/// Returns the rows that `target` selects in the tables that `table_filter` includes, each table's
+/// in insertion order. `views` holds the stored state and the table descriptions of each of the
+/// `shards`, in the same order.
 pub(super) async fn find(
     session: &SqlSession,
     shards: &[Config<PostgresConfig>],
@@ -99,7 +103,8 @@ pub(super) async fn find(
                         format!("WHERE {}", table.id_in_sql(std::slice::from_ref(id))),
                     )
                 };
-                // A table is searched only if the role may read it, and it has the columns of an outbox.
+                // A table is searched only if the role may read it, and it has the columns of an
+                // outbox.
                 catalog
                     .tables
                     .values()
@@ -133,13 +138,15 @@ pub(super) async fn find(
         }
     }
 
-    // Every shard's query can find the same row, so keep only the result of the shard that owns it. For an unsharded relay, also keep
-    // the rows that its row filter excludes, so that they can be reported as excluded.
+    // Every shard's query can find the same row, so keep only the result of the shard that owns it.
+    // For an unsharded relay, also keep the rows that its row filter excludes, so that they can
+    // be reported as excluded.
     rows.retain(|row| row.is_event || shards.len() == 1);
     Ok(rows)
 }
 
-/// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest first.
+/// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest
+/// first.
 async fn read_newest_rows(
     session: &SqlSession,
     table: &Arc<Table>,
@@ -150,11 +157,13 @@ async fn read_newest_rows(
     let is_after_horizon_sql = state
         .receipt_horizon(table.oid, table)
         .map_or("false".to_owned(), |horizon| horizon.later_rows_sql(table));
-    // Sort by the insertion order, or else by the creation time, or else by the ID, which is `ORDER BY 1`.
+    // Sort by the insertion order, or else by the creation time, or else by the ID, which is `ORDER
+    // BY 1`.
     let sort_key = table.order_sql().or(created.clone()).unwrap_or("1".to_owned());
-    // The result's columns are: 0 the ID, which `concat` converts to text, 1 the creation time, 2 `is_event`, 3 `is_processed`,
-    // 4 `is_after_receipt_horizon`, 5 `needs_receipt`, and 6 `xmin`. The subquery passes on the system columns that these conditions
-    // can refer to, and its `OFFSET 0` makes the server filter before it sorts.
+    // The result's columns are: 0 the ID, which `concat` converts to text, 1 the creation time, 2
+    // `is_event`, 3 `is_processed`, 4 `is_after_receipt_horizon`, 5 `needs_receipt`, and 6
+    // `xmin`. The subquery passes on the system columns that these conditions can refer to, and
+    // its `OFFSET 0` makes the server filter before it sorts.
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
@@ -198,8 +207,8 @@ async fn read_newest_rows(
     Ok(found.iter().rev().map(parse_row).collect())
 }
 
-/// Runs `sql`, and returns no rows instead of an error if an ID in it is invalid for its type. `activity` describes
-/// the query in error messages.
+/// Runs `sql`, and returns no rows instead of an error if an ID in it is invalid for its type.
+/// `activity` describes the query in error messages.
 async fn query_ignoring_invalid_id(
     session: &SqlSession,
     activity: &str,

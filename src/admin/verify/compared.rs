@@ -1,5 +1,5 @@
-//! Holds the events that `pgoutbox verify` expects in Kafka, matches records to them, and gives each a verdict. It does
-//! no I/O.
+//! Holds the events that `pgoutbox verify` expects in Kafka, matches records to them, and gives
+//! each a verdict. It does no I/O.
 //!
 //! An event takes the same memory whatever its size, because it is known only by its identity. Each
 //! pass compares one range of the keys' hashes. A pass calls `add` for every row, then
@@ -17,10 +17,12 @@ use crate::relay::receipt::ReceiptKey;
 pub(super) const MAX_EVENTS_IN_MEMORY: usize = 6_000_000;
 const _: () = assert!(MAX_EVENTS_IN_MEMORY * size_of::<ComparedEvent>() <= 512 << 20);
 
-/// The number of leading bits of an identity that depend only on the key. They keep a key's events in one pass.
+/// The number of leading bits of an identity that depend only on the key. They keep a key's events
+/// in one pass.
 const KEY_BITS: u32 = 8;
 
-/// The creation time of a row that has none. Like [`NO_OFFSET`], it saves the memory that an `Option` would take.
+/// The creation time of a row that has none. Like [`NO_OFFSET`], it saves the memory that an
+/// `Option` would take.
 pub(super) const UNKNOWN_TIME: i64 = i64::MIN;
 
 /// The offset of an event for which no record has been read.
@@ -44,9 +46,11 @@ pub(super) enum Evidence {
     NoReceipt,
     /// It has no receipt, and its row existed when the relay was set up for the table.
     BeforeSetup,
-    /// It has no receipt, and the table no longer shows whether its row existed when the relay was set up.
+    /// It has no receipt, and the table no longer shows whether its row existed when the relay was
+    /// set up.
     MaybeBeforeSetup,
-    /// Its only receipt comes from a relay that printed it to standard output instead of sending it to Kafka.
+    /// Its only receipt comes from a relay that printed it to standard output instead of sending it
+    /// to Kafka.
     Printed,
     /// The configured cluster acknowledged it for its current topic.
     LostFromTopic,
@@ -54,9 +58,11 @@ pub(super) enum Evidence {
     LostFromEarlierTopic,
     /// Kafka acknowledged it, but possibly in another cluster than the one that was read.
     UncertainCluster,
-    /// Its receipt leads to a record that proves nothing, such as a resent copy or one without an ID header.
+    /// Its receipt leads to a record that proves nothing, such as a resent copy or one without an
+    /// ID header.
     Inconclusive,
-    /// Its receipt explains why it is not in the topic. The report has already counted the event, so it gets no verdict.
+    /// Its receipt explains why it is not in the topic. The report has already counted the event,
+    /// so it gets no verdict.
     Explained,
 }
 
@@ -74,11 +80,13 @@ pub(super) struct ComparedEvent {
     /// none has been found yet.
     pub(super) partition_index: u32,
     pub(super) status: RowStatus,
-    /// Whether the payload is NULL. The record may then be a tombstone, which compaction eventually removes.
+    /// Whether the payload is NULL. The record may then be a tombstone, which compaction
+    /// eventually removes.
     pub(super) has_null_payload: bool,
     /// Whether the event's first record was written by `pgoutbox resend`.
     pub(super) is_first_record_resent: bool,
-    /// The offsets of the event's first and last record, or [`NO_OFFSET`]. They differ if there are duplicates.
+    /// The offsets of the event's first and last record, or [`NO_OFFSET`]. They differ if there
+    /// are duplicates.
     pub(super) first_offset: i64,
     pub(super) last_offset: i64,
     /// The Kafka timestamp of the first record.
@@ -92,7 +100,8 @@ pub(super) struct ComparedEvent {
     pub(super) evidence: Evidence,
 }
 
-/// Selects the events of one pass: those whose identity has `prefix` in its top `prefix_bits` bits. The default selects all events.
+/// Selects the events of one pass: those whose identity has `prefix` in its top `prefix_bits` bits.
+/// The default selects all events.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyHashRange {
     prefix_bits: u32,
@@ -102,7 +111,8 @@ struct KeyHashRange {
 /// Describes which records Kafka may have removed from a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PartitionRetention {
-    /// Records up to this Unix time may have been deleted. `None` if no record of the compared period was deleted.
+    /// Records up to this Unix time may have been deleted. `None` if no record of the compared
+    /// period was deleted.
     pub(super) deleted_until_ms: Option<i64>,
     /// Whether the topic is compacted, so that only the last record of each key is sure to remain.
     pub(super) is_compacted: bool,
@@ -126,7 +136,8 @@ pub(super) enum Verdict {
     Found,
     /// The event should have a record, but has none.
     Missing,
-    /// The event's record follows that of a later event of its key, and the later event was not redelivered after it.
+    /// The event's record follows that of a later event of its key, and the later event was not
+    /// redelivered after it.
     OutOfOrder,
     /// The key is stale, and its last record repeats this event. This verdict is given in addition
     /// to `Found` or `OutOfOrder`.
@@ -148,7 +159,8 @@ pub(super) struct ComparedEvents {
     pending_ranges: VecDeque<KeyHashRange>,
 }
 
-/// Returns the hash by which a record is matched with its row. `sink` is the sink's index in the configuration.
+/// Returns the hash by which a record is matched with its row. `sink` is the sink's index in the
+/// configuration.
 pub(super) fn identity(sink: usize, topic: &str, key: Option<&[u8]>, id: &[u8]) -> u64 {
     let state = FixedState::with_seed(0);
     let key_prefix = state.hash_one(key.unwrap_or(id)) >> (64 - KEY_BITS);
@@ -196,10 +208,12 @@ impl ComparedEvent {
         self.status == RowStatus::Processed && !self.has_record()
     }
 
-    /// Returns whether this event is known to precede `other`. The insert order alone does not prove that, because
-    /// concurrent transactions can commit in the opposite order. The records' timestamps must therefore agree with it.
+    /// Returns whether this event is known to precede `other`. The insert order alone does not
+    /// prove that, because concurrent transactions can commit in the opposite order. The
+    /// records' timestamps must therefore agree with it.
     fn is_before(&self, other: &Self) -> bool {
-        // Events with equal timestamps and creation times are taken to be from one transaction, within which the insert order holds.
+        // Events with equal timestamps and creation times are taken to be from one transaction,
+        // within which the insert order holds.
         let is_same_time = self.record_time_ms == other.record_time_ms
             && self.created_micros == other.created_micros;
         self.insert_order < other.insert_order
@@ -231,8 +245,9 @@ impl ComparedEvents {
         }
     }
 
-    /// Adds the event if it belongs to the current pass. When memory is full, half of the key range is deferred to a
-    /// later pass. Returns `false` if there is no room and the range cannot be split any further.
+    /// Adds the event if it belongs to the current pass. When memory is full, half of the key range
+    /// is deferred to a later pass. Returns `false` if there is no room and the range cannot be
+    /// split any further.
     pub(super) fn add(&mut self, event: ComparedEvent) -> bool {
         while self.current_range.contains(event.identity) && self.events.len() >= self.max_events {
             if self.current_range.prefix_bits == KEY_BITS {
@@ -249,8 +264,8 @@ impl ComparedEvents {
         true
     }
 
-    /// Sorts the events by identity, so that records can be matched, and removes duplicates. A table scan can return a
-    /// row twice if an update has moved it.
+    /// Sorts the events by identity, so that records can be matched, and removes duplicates. A
+    /// table scan can return a row twice if an update has moved it.
     pub(super) fn finish_adding(&mut self) {
         self.events.sort_unstable_by_key(|it| {
             (it.identity, it.ordering_key_hash, it.insert_order, it.status)
@@ -270,7 +285,8 @@ impl ComparedEvents {
             return RecordMatch::OtherPass;
         }
 
-        // The record belongs to the first candidate that has none yet. If all have one, it is a duplicate of the first.
+        // The record belongs to the first candidate that has none yet. If all have one, it is a
+        // duplicate of the first.
         let candidates = self.with_identity(identity);
         let first_unmatched = candidates.iter().position(|event| !event.has_record());
         let Some(event) = candidates.get_mut(first_unmatched.unwrap_or(0)) else {
@@ -287,7 +303,8 @@ impl ComparedEvents {
         RecordMatch::First
     }
 
-    /// Records that an event with this identity was found in a dead-letter topic, so that it is not reported as missing.
+    /// Records that an event with this identity was found in a dead-letter topic, so that it is not
+    /// reported as missing.
     pub(super) fn record_dead_letter(&mut self, identity: u64) {
         if let Some(event) =
             self.with_identity(identity).iter_mut().find(|event| !event.has_record())
@@ -296,7 +313,8 @@ impl ComparedEvents {
         }
     }
 
-    /// Returns the events with this identity. Rows of several tables can share one, and each then needs its own record.
+    /// Returns the events with this identity. Rows of several tables can share one, and each then
+    /// needs its own record.
     fn with_identity(&mut self, identity: u64) -> &mut [ComparedEvent] {
         let start = self.events.partition_point(|event| event.identity < identity);
         let rest = self.events.get_mut(start..).unwrap_or_default();
@@ -304,8 +322,9 @@ impl ComparedEvents {
         rest.get_mut(..count).unwrap_or_default()
     }
 
-    /// Moves the processed events without a record to the front, sorted by table and creation time, and returns their
-    /// number. `table_of` gives an event's table index. No more records can be matched afterwards.
+    /// Moves the processed events without a record to the front, sorted by table and creation time,
+    /// and returns their number. `table_of` gives an event's table index. No more records can
+    /// be matched afterwards.
     pub(super) fn move_absent_to_front(
         &mut self,
         table_of: impl Fn(&ComparedEvent) -> usize,
@@ -329,13 +348,14 @@ impl ComparedEvents {
         }
     }
 
-    /// Removes the events whose receipts explain their absence. The report has already counted them, so they need no verdict.
+    /// Removes the events whose receipts explain their absence. The report has already counted
+    /// them, so they need no verdict.
     pub(super) fn remove_explained(&mut self) {
         self.events.retain(|event| event.evidence != Evidence::Explained);
     }
 
-    /// Reports each event's verdict, discards the events, and selects the next key range. Returns whether another pass
-    /// is needed. `retentions` is indexed by partition index.
+    /// Reports each event's verdict, discards the events, and selects the next key range. Returns
+    /// whether another pass is needed. `retentions` is indexed by partition index.
     pub(super) fn finish_pass(
         &mut self,
         retentions: &[PartitionRetention],
@@ -361,7 +381,8 @@ impl ComparedEvents {
     }
 }
 
-/// Reports the verdicts for the `events` of one ordering key in one partition, which are sorted by their first offset.
+/// Reports the verdicts for the `events` of one ordering key in one partition, which are sorted by
+/// their first offset.
 fn judge_key(
     events: &[ComparedEvent],
     retention: PartitionRetention,
@@ -374,7 +395,8 @@ fn judge_key(
         None
     };
 
-    // `newest` is the most recently inserted event so far, ignoring those that only a resend has delivered.
+    // `newest` is the most recently inserted event so far, ignoring those that only a resend has
+    // delivered.
     let mut newest: Option<&ComparedEvent> = None;
     for event in events {
         if !event.has_record() {
@@ -382,10 +404,11 @@ fn judge_key(
             continue;
         }
         let overtaken_by = newest.filter(|newest| event.is_before(newest));
-        // The order is repaired if the newer event is repeated afterwards, as by `pgoutbox resend`: a consumer that
-        // applies the records in order then ends with the newest state.
+        // The order is repaired if the newer event is repeated afterwards, as by `pgoutbox resend`:
+        // a consumer that applies the records in order then ends with the newest state.
         let is_unrepaired = overtaken_by.is_some_and(|newer| newer.last_offset < event.last_offset);
-        // A resend sends old events late on purpose, so its records are not out of order. The check for a stale key covers them below.
+        // A resend sends old events late on purpose, so its records are not out of order. The check
+        // for a stale key covers them below.
         let is_out_of_order = has_ordering_key && is_unrepaired && !event.is_first_record_resent;
         on_verdict(event, if is_out_of_order { Verdict::OutOfOrder } else { Verdict::Found });
         if !event.is_first_record_resent
@@ -411,8 +434,8 @@ fn judge_key(
     }
 }
 
-/// Returns the verdict for an event that has no record. `newest_found_order` is the highest insert order among the
-/// events of its ordering key that have one.
+/// Returns the verdict for an event that has no record. `newest_found_order` is the highest insert
+/// order among the events of its ordering key that have one.
 fn verdict_without_record(
     event: &ComparedEvent,
     retention: PartitionRetention,

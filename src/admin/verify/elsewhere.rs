@@ -1,6 +1,8 @@
-//! Counts the events that an earlier configuration sent elsewhere or dropped, for the report of `pgoutbox verify`.
+//! Counts the events that an earlier configuration sent elsewhere or dropped, for the report of
+//! `pgoutbox verify`.
 //!
-//! Such an event is not where the current routes would send it, but its receipt explains why, so it is not a failure.
+//! Such an event is not where the current routes would send it, but its receipt explains why, so it
+//! is not a failure.
 
 use serde::Serialize;
 

@@ -1,6 +1,7 @@
 //! Recognizes and removes the encodings of Kafka Connect's converters.
 //!
-//! `pgoutbox verify` and `pgoutbox trace` use this to compare a record with its row, whichever converter wrote it.
+//! `pgoutbox verify` and `pgoutbox trace` use this to compare a record with its row, whichever
+//! converter wrote it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -80,7 +81,8 @@ impl WireFormat {
     }
 }
 
-/// Returns the content without `JsonConverter`'s schema wrapper and string quoting. Other bytes are left unchanged.
+/// Returns the content without `JsonConverter`'s schema wrapper and string quoting. Other bytes are
+/// left unchanged.
 pub(super) fn strip_json_encoding(bytes: &[u8]) -> Cow<'_, [u8]> {
     let json = strip_schema_wrapper(bytes);
     if json.starts_with(b"\"")
@@ -91,8 +93,8 @@ pub(super) fn strip_json_encoding(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Borrowed(json)
 }
 
-/// Returns an event ID in a form that is the same under every converter. It strips encodings until none is left,
-/// because the ID itself may look encoded.
+/// Returns an event ID in a form that is the same under every converter. It strips encodings until
+/// none is left, because the ID itself may look encoded.
 pub(in crate::admin) fn normalize_id_header(header: &[u8]) -> Cow<'_, [u8]> {
     let mut id = Cow::Borrowed(header);
     loop {
@@ -104,7 +106,8 @@ pub(in crate::admin) fn normalize_id_header(header: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Returns the members of a JSON object, ignoring a schema wrapper. Returns `None` for anything but an object.
+/// Returns the members of a JSON object, ignoring a schema wrapper. Returns `None` for anything but
+/// an object.
 pub(super) fn json_members(bytes: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
     serde_json::from_slice(strip_schema_wrapper(bytes)).ok()
 }
@@ -113,7 +116,8 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
 }
 
-/// Returns the JSON with `space` after each colon and comma, and no other whitespace outside strings.
+/// Returns the JSON with `space` after each colon and comma, and no other whitespace outside
+/// strings.
 pub(super) fn with_json_spacing(json: &[u8], space: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(json.len());
     let mut is_in_string = false;

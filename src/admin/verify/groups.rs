@@ -57,18 +57,21 @@ impl EventGroups {
     }
 }
 
-/// Returns the event's aggregate type, if `resend --aggregate-type` with this text is sure to select the event.
+/// Returns the event's aggregate type, if `resend --aggregate-type` with this text is sure to
+/// select the event.
 fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
     let RoleSource::Column(index) = event.shape.role(Role::AggregateType) else { return None };
-    // `resend` compares its argument with `column::text`. For some built-in types, such as `char(n)`, that differs from the event's
-    // text, so only `text`, `varchar` and user-defined types such as enums are accepted.
+    // `resend` compares its argument with `column::text`. For some built-in types, such as
+    // `char(n)`, that differs from the event's text, so only `text`, `varchar` and user-defined
+    // types such as enums are accepted.
     let type_oid = event.shape.columns.get(*index)?.type_oid;
     if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE_OID {
         return None;
     }
 
     let text = str::from_utf8(event.text(Role::AggregateType)?).ok()?;
-    // In a printed command, a leading hyphen would start an option, and control characters would be escaped.
+    // In a printed command, a leading hyphen would start an option, and control characters would be
+    // escaped.
     let is_usable_as_argument = !text.starts_with('-') && !text.contains(char::is_control);
     is_usable_as_argument.then(|| text.to_owned())
 }

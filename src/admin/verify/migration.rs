@@ -1,17 +1,21 @@
-//! Compares records that Debezium has written with those that the configuration would send (`pgoutbox verify --migration`).
+//! Compares records that Debezium has written with those that the configuration would send
+//! (`pgoutbox verify --migration`).
 //!
-//! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the relay's state.
-//! The expected records always come from the relay's router. If a record's row was deleted, a made-up *stand-in row* is
-//! routed instead, and only the encodings and header names are compared.
+//! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the
+//! relay's state. The expected records always come from the relay's router. If a record's row was
+//! deleted, a made-up *stand-in row* is routed instead, and only the encodings and header names are
+//! compared.
 //!
 //! *Theirs* is the record that Debezium wrote, and *ours* is the one that pgoutbox would send. An
 //! *envelope* is a JSON value that holds the payload in a `payload` member, beside other columns. A
 //! route builds one if it has the setting `value`.
 //!
-//! A [`Cluster`] is one of the configured Kafka clusters. Its field `logs` is the client that lists and reads its topics.
+//! A [`Cluster`] is one of the configured Kafka clusters. Its field `logs` is the client that lists
+//! and reads its topics.
 //!
-//! [`pair`] compares Debezium's record with the expected one. To find a fix for a difference, [`changes`] lists other route settings,
-//! [`routers`] builds the record with them, and [`advice`] finds the columns that Debezium's values came from.
+//! [`pair`] compares Debezium's record with the expected one. To find a fix for a difference,
+//! [`changes`] lists other route settings, [`routers`] builds the record with them, and [`advice`]
+//! finds the columns that Debezium's values came from.
 
 mod report;
 mod tables;
@@ -56,7 +60,8 @@ type ProgressCallback<'a> = &'a mut dyn FnMut(&str, f64);
 
 /// The state of one run of `pgoutbox verify --migration`.
 struct Migration<'a> {
-    /// Finds the row of each record, and compares the record with what the router builds from that row.
+    /// Finds the row of each record, and compares the record with what the router builds from that
+    /// row.
     matcher: Matcher<'a>,
     /// The period, and the number of records per partition, to sample.
     range: SampleRange,
@@ -117,8 +122,9 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Compares the topics that the configuration sends to. It also searches the cluster's other topics if a route could
-    /// produce any topic name, or if no record was found for some route or expected topic.
+    /// Compares the topics that the configuration sends to. It also searches the cluster's other
+    /// topics if a route could produce any topic name, or if no record was found for some route
+    /// or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
         // `others` is sorted with the most similar names first.
@@ -142,7 +148,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns a message for each route, and each of the sampled rows' topics, for which no record has been compared.
+    /// Returns a message for each route, and each of the sampled rows' topics, for which no record
+    /// has been compared.
     fn describe_uncompared(
         &self,
         cluster: &Cluster<'_>,
@@ -174,8 +181,9 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns the topics among `others` that hold the record of an outbox row. Only the first [`SEARCHED_TOPICS`] are
-    /// searched. A topic whose records have event IDs but no rows is only reported as a possible match.
+    /// Returns the topics among `others` that hold the record of an outbox row. Only the first
+    /// [`SEARCHED_TOPICS`] are searched. A topic whose records have event IDs but no rows is
+    /// only reported as a possible match.
     async fn search_other_topics(
         &mut self,
         cluster: &Cluster<'_>,
@@ -189,7 +197,8 @@ impl Migration<'_> {
         let mut possible = BTreeSet::new();
         while let Some((topic, records)) = batches.recv().await {
             (self.on_progress)("searching other topics", fraction_done(&others, &topic));
-            // Ignore read errors, because the Kafka principal need not have access to unrelated topics.
+            // Ignore read errors, because the Kafka principal need not have access to unrelated
+            // topics.
             let records = records.unwrap_or_default();
             let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
             if outcomes.iter().any(|it| it.has_row) {

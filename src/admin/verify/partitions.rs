@@ -1,10 +1,12 @@
-//! Tracks the Kafka partitions that `pgoutbox verify` reads, and which of their records Kafka may have removed.
+//! Tracks the Kafka partitions that `pgoutbox verify` reads, and which of their records Kafka may
+//! have removed.
 //!
 //! With the partition index, an event in memory can refer to its sink, topic and partition with one
 //! number.
 //!
-//! A partition's *deletion cutoff*, `deleted_until_ms`, is the time up to which Kafka's retention may have deleted records. An event from
-//! before the cutoff is not reported as missing. The cutoff is `None` if no record of the compared period was deleted.
+//! A partition's *deletion cutoff*, `deleted_until_ms`, is the time up to which Kafka's retention
+//! may have deleted records. An event from before the cutoff is not reported as missing. The cutoff
+//! is `None` if no record of the compared period was deleted.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +14,8 @@ use std::sync::Arc;
 use super::compared::PartitionRetention;
 use crate::sink::kafka::log::{PartitionSpan, TopicLogs};
 
-/// The provisional cutoff of a partition that has lost records. The timestamp of its oldest remaining record replaces it.
+/// The provisional cutoff of a partition that has lost records. The timestamp of its oldest
+/// remaining record replaces it.
 const ALL_MAY_BE_DELETED: i64 = i64::MAX;
 
 /// A topic of one sink.
@@ -35,8 +38,9 @@ pub(super) struct PartitionTable {
 }
 
 impl PartitionTable {
-    /// Returns the partition's index, and registers its topic if that is new. A topic that does not exist counts as having
-    /// one partition, and a partition number that is too high stands for the last one.
+    /// Returns the partition's index, and registers its topic if that is new. A topic that does not
+    /// exist counts as having one partition, and a partition number that is too high stands for
+    /// the last one.
     pub(super) fn index_of(
         &mut self,
         topic: &ComparedTopic,
@@ -86,15 +90,17 @@ impl PartitionTable {
         }
     }
 
-    /// Resets the partition's deletion cutoff before the offsets in `span` are read. If Kafka has deleted the start of the
-    /// requested range, any record may be gone until [`Self::observe_timestamp`] has seen the oldest remaining one.
+    /// Resets the partition's deletion cutoff before the offsets in `span` are read. If Kafka has
+    /// deleted the start of the requested range, any record may be gone until
+    /// [`Self::observe_timestamp`] has seen the oldest remaining one.
     pub(super) fn begin_reading(&mut self, partition_index: u32, span: &PartitionSpan) {
         if let Some(retention) = self.retentions.get_mut(partition_index as usize) {
             retention.deleted_until_ms = span.is_truncated.then_some(ALL_MAY_BE_DELETED);
         }
     }
 
-    /// Takes a record's timestamp as the deletion cutoff, if that is still undetermined. Call it in offset order.
+    /// Takes a record's timestamp as the deletion cutoff, if that is still undetermined. Call it in
+    /// offset order.
     pub(super) fn observe_timestamp(&mut self, partition_index: u32, timestamp_ms: i64) {
         if let Some(retention) = self.retentions.get_mut(partition_index as usize)
             && retention.deleted_until_ms == Some(ALL_MAY_BE_DELETED)

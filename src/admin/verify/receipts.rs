@@ -1,10 +1,11 @@
-//! Consults the receipts of processed events that have no record, before `pgoutbox verify` reports them as missing.
+//! Consults the receipts of processed events that have no record, before `pgoutbox verify` reports
+//! them as missing.
 //!
 //! An event was *handled* by an earlier configuration only if a receipt names another destination,
 //! and none names the current topic.
 //!
-//! The events are taken in batches, and the receipts are read page by page for each batch, so memory does not grow with
-//! the number of either.
+//! The events are taken in batches, and the receipts are read page by page for each batch, so
+//! memory does not grow with the number of either.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -42,7 +43,8 @@ struct DecidingReceipt {
     precedence: ReceiptPrecedence,
 }
 
-/// Ranks an event's receipts. An earlier variant wins, and among equal variants the oldest receipt does.
+/// Ranks an event's receipts. An earlier variant wins, and among equal variants the oldest receipt
+/// does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ReceiptPrecedence {
     /// The receipt names the current topic. No other receipt can excuse the absence of that record.
@@ -56,7 +58,8 @@ enum ReceiptPrecedence {
 type DecidingReceipts = HashMap<usize, DecidingReceipt>;
 
 impl Comparison<'_> {
-    /// Reports the events that an earlier configuration handled, and records the [`Evidence`] about the other absent ones.
+    /// Reports the events that an earlier configuration handled, and records the [`Evidence`] about
+    /// the other absent ones.
     pub(super) async fn consult_receipts(
         &mut self,
         on_progress: &mut dyn FnMut(&str, f64),
@@ -77,7 +80,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Finds the deciding receipt of each event whose index is in `batch`. The events are already sorted by table.
+    /// Finds the deciding receipt of each event whose index is in `batch`. The events are already
+    /// sorted by table.
     async fn find_receipts(
         &self,
         batch: Range<usize>,
@@ -93,8 +97,8 @@ impl Comparison<'_> {
         Ok(deciding)
     }
 
-    /// Scans the receipts of one table, and keeps each event's highest-ranking one in `deciding`. `events` are that
-    /// table's events with their indexes, sorted by creation time.
+    /// Scans the receipts of one table, and keeps each event's highest-ranking one in `deciding`.
+    /// `events` are that table's events with their indexes, sorted by creation time.
     async fn scan_receipts(
         &self,
         events: &[(usize, &ComparedEvent)],
@@ -107,7 +111,8 @@ impl Comparison<'_> {
         let Some(table) = self.tables.get(self.groups.table(oldest.event_group)) else {
             return Ok(());
         };
-        // Select the receipts by their events' creation times, regardless of when they were written.
+        // Select the receipts by their events' creation times, regardless of when they were
+        // written.
         let created = oldest.created().zip(newest.created());
         let filter = ReceiptFilter { written: (None, None), created };
 
@@ -119,9 +124,11 @@ impl Comparison<'_> {
         let is_wanted = |key: ReceiptKey| wanted.contains_key(&key.id);
         let mut dispositions = HashSet::new();
 
-        // A table that was renamed or recreated has receipts under several names or OIDs, its receipt sources.
+        // A table that was renamed or recreated has receipts under several names or OIDs, its
+        // receipt sources.
         for source in &table.receipt_sources {
-            // Each row of `pgoutbox.receipts` stores a batch of receipts. `after` is the position of the last row that was read.
+            // Each row of `pgoutbox.receipts` stores a batch of receipts. `after` is the position
+            // of the last row that was read.
             let mut after = None;
             loop {
                 let page = source.read_batches(self.session, filter, after).await?;
@@ -166,7 +173,8 @@ impl Comparison<'_> {
 
     /// Sets each event's [`Evidence`] from its deciding receipt.
     async fn apply_receipts(&mut self, receipts: &DecidingReceipts) -> Result<(), Failure> {
-        // A receipt with a Kafka offset must be checked against its topic, so collect those by topic.
+        // A receipt with a Kafka offset must be checked against its topic, so collect those by
+        // topic.
         let mut expected: HashMap<ComparedTopic, Vec<ExpectedRecord>> = HashMap::default();
         for (&index, receipt) in receipts {
             let evidence = match receipt.whereabouts {
@@ -224,7 +232,8 @@ impl Comparison<'_> {
     /// state `Lost` does that.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
-        // If the receipt may come from another Kafka cluster than the one that was read, an absent record does not prove a loss.
+        // If the receipt may come from another Kafka cluster than the one that was read, an absent
+        // record does not prove a loss.
         let is_cluster_uncertain = matches!(
             receipt.whereabouts,
             Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
@@ -244,8 +253,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Attributes a record with the event's ID to the event, so that it no longer counts as a record without a row.
-    /// Returns `false` instead if the record does not prove that an earlier route delivered the event.
+    /// Attributes a record with the event's ID to the event, so that it no longer counts as a
+    /// record without a row. Returns `false` instead if the record does not prove that an
+    /// earlier route delivered the event.
     fn claim_record(&mut self, index: usize, topic: &ComparedTopic, record: &TopicRecord) -> bool {
         // `resend` can send an event to any topic, even an event that the relay never delivered.
         if is_resent(record) {
@@ -263,7 +273,8 @@ impl Comparison<'_> {
         true
     }
 
-    /// Counts the event in the report as a dead letter or as handled elsewhere, instead of as missing.
+    /// Counts the event in the report as a dead letter or as handled elsewhere, instead of as
+    /// missing.
     fn report_as_handled(
         &mut self,
         receipt: &DecidingReceipt,

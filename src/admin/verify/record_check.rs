@@ -1,7 +1,7 @@
 //! Checks whether a Kafka topic has the expected records at the offsets that receipts name.
 //!
-//! `pgoutbox verify` uses this for events that are not where the current routes would send them, to distinguish a change
-//! of routes from a loss.
+//! `pgoutbox verify` uses this for events that are not where the current routes would send them, to
+//! distinguish a change of routes from a loss.
 
 use std::collections::HashMap;
 
@@ -36,11 +36,13 @@ pub(super) enum RecordState<'a> {
     Unreadable,
     /// The record at the offset has no ID header, so it may be any event's.
     WithoutId,
-    /// The offset holds another event or lies beyond the partition's end, so the topic was recreated or truncated.
+    /// The offset holds another event or lies beyond the partition's end, so the topic was
+    /// recreated or truncated.
     Lost,
 }
 
-/// Expected records by partition and offset. After a topic was recreated, several receipts can name one offset.
+/// Expected records by partition and offset. After a topic was recreated, several receipts can name
+/// one offset.
 type RecordsByOffset = HashMap<(u32, i64), Vec<ExpectedRecord>>;
 
 /// Calls `on_result` once for each of `expected`, with its event index and state. Each partition is
@@ -83,7 +85,8 @@ pub(super) async fn check_records(
     }
 
     let read = read_pending(logs, topic, headers, &mut pending, &mut on_result).await;
-    // No record was read for the entries that are still pending. Only compaction explains such a hole within the retained range.
+    // No record was read for the entries that are still pending. Only compaction explains such a
+    // hole within the retained range.
     let state_of_rest = match read {
         Ok(()) if pending.is_empty() => return Ok(()),
         Ok(()) if is_compacted(config, topic).await? => RecordState::Removed,
@@ -99,7 +102,8 @@ pub(super) async fn check_records(
     Ok(())
 }
 
-/// Reports and removes the `pending` entries at whose offsets the topic has a record. The others stay in `pending`.
+/// Reports and removes the `pending` entries at whose offsets the topic has a record. The others
+/// stay in `pending`.
 async fn read_pending(
     logs: &TopicLogs,
     topic: &ComparedTopic,
@@ -127,7 +131,8 @@ async fn read_pending(
     Ok(())
 }
 
-/// Returns, for each partition, the smallest range of offsets that includes all its pending records.
+/// Returns, for each partition, the smallest range of offsets that includes all its pending
+/// records.
 fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
     let mut spans = HashMap::new();
     for &(partition, offset) in pending.keys() {

@@ -22,7 +22,8 @@ const MAX_CLOCK_SKEW_MS: i64 = 600_000;
 /// How many unmatched records to collect before looking up their rows.
 const LOOKUP_BATCH_SIZE: usize = 500;
 
-// Besides the ID header, `verify` extracts two headers from each record into `extra_headers`, where an absent one is `None`.
+// Besides the ID header, `verify` extracts two headers from each record into `extra_headers`, where
+// an absent one is `None`.
 /// The index of the extra header that `resend` adds.
 const RESENT_HEADER_INDEX: usize = 0;
 /// The index of the extra header in which a dead letter names its original topic.
@@ -33,15 +34,17 @@ pub(super) fn is_resent(record: &TopicRecord) -> bool {
     record.extra_headers.get(RESENT_HEADER_INDEX).is_some_and(Option::is_some)
 }
 
-/// Returns the identity of the event for which the current routes would write this record, or `None` without an ID header.
+/// Returns the identity of the event for which the current routes would write this record, or
+/// `None` without an ID header.
 pub(super) fn record_identity(topic: &ComparedTopic, record: &TopicRecord) -> Option<u64> {
     let id = normalize_id_header(record.id.as_deref()?);
     Some(identity(topic.sink, &topic.name, record.key.as_deref(), &id))
 }
 
 impl Comparison<'_> {
-    /// Reads the topic's records of the compared period, and matches each with the events of the current pass. `on_progress` gets a
-    /// description of the activity, and the fraction of the records that has been read.
+    /// Reads the topic's records of the compared period, and matches each with the events of the
+    /// current pass. `on_progress` gets a description of the activity, and the fraction of the
+    /// records that has been read.
     pub(super) async fn read_topic(
         &mut self,
         topic: &ComparedTopic,
@@ -49,8 +52,9 @@ impl Comparison<'_> {
     ) -> Result<(), Failure> {
         let Some(logs) = self.logs.get(&topic.sink).cloned() else { return Ok(()) };
 
-        // `--since` refers to the rows' creation times. The records before it can be skipped only if their timestamps are comparable
-        // with those times, which is not the case if a route takes the timestamp from another column.
+        // `--since` refers to the rows' creation times. The records before it can be skipped only
+        // if their timestamps are comparable with those times, which is not the case if a
+        // route takes the timestamp from another column.
         let since = if self.has_comparable_timestamps { self.filter.since } else { None };
         let lead_micros = self.tables.iter().map(|table| table.max_lead_micros).max().unwrap_or(0);
         let since = since.map(|since| (since.as_micros() - lead_micros) / 1000 - MAX_CLOCK_SKEW_MS);
@@ -114,8 +118,9 @@ impl Comparison<'_> {
             return;
         }
 
-        // The partition's oldest timestamp shows up to which time Kafka's retention may have deleted records. A resent record is
-        // ignored for this, because it was appended out of time order.
+        // The partition's oldest timestamp shows up to which time Kafka's retention may have
+        // deleted records. A resent record is ignored for this, because it was appended out
+        // of time order.
         if !was_resent && self.has_comparable_timestamps {
             self.partitions.observe_timestamp(partition_index, timestamp_ms);
         }
@@ -128,12 +133,14 @@ impl Comparison<'_> {
                 timestamp_ms,
                 was_resent,
             ),
-            // A record without an ID belongs to no particular pass, so only the first one counts it.
+            // A record without an ID belongs to no particular pass, so only the first one counts
+            // it.
             None if self.is_first_pass => RecordMatch::Unknown,
             None => RecordMatch::OtherPass,
         };
         match matched {
-            // A resent record need not match an event, because `resend` can redirect it to another topic.
+            // A resent record need not match an event, because `resend` can redirect it to another
+            // topic.
             RecordMatch::Duplicate | RecordMatch::Unknown if was_resent => self.report.resent += 1,
             // The report calls duplicates `copies`.
             RecordMatch::Duplicate => self.report.copies.add_record(topic, &record),
@@ -144,7 +151,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns whether the report counts this record as unknown, given that it matches no event under the current routes.
+    /// Returns whether the report counts this record as unknown, given that it matches no event
+    /// under the current routes.
     pub(super) fn was_counted_as_unknown(
         &self,
         topic: &ComparedTopic,
@@ -157,8 +165,9 @@ impl Comparison<'_> {
         was_read && is_ordinary && self.is_in_compared_period(record.time)
     }
 
-    /// Returns whether a record's timestamp is between `--since` and `--until`, and before the command started. Only such
-    /// a record is expected to have a row. A record without a timestamp counts as within the period.
+    /// Returns whether a record's timestamp is between `--since` and `--until`, and before the
+    /// command started. Only such a record is expected to have a row. A record without a
+    /// timestamp counts as within the period.
     fn is_in_compared_period(&self, timestamp_ms: Option<i64>) -> bool {
         let Some(time) = timestamp_ms.map(|millis| Timestamp::from_micros(millis * 1000)) else {
             return true;
@@ -167,8 +176,9 @@ impl Comparison<'_> {
         self.filter.since.is_none_or(|since| time >= since) && time < until
     }
 
-    /// Looks up the rows of the unmatched records by ID, and reports the records without a row as unknown. The lookup is needed
-    /// because the table scan misses a row that was created before the compared period, or that an update moved during the scan.
+    /// Looks up the rows of the unmatched records by ID, and reports the records without a row as
+    /// unknown. The lookup is needed because the table scan misses a row that was created
+    /// before the compared period, or that an update moved during the scan.
     async fn look_up_unmatched(&mut self) -> Result<(), Failure> {
         let unmatched_records = std::mem::take(&mut self.unmatched_records);
         let ids = unmatched_records.iter().filter_map(|(_, record, _)| record.id.as_deref());
@@ -176,7 +186,8 @@ impl Comparison<'_> {
         let mut identities_with_row = HashSet::new();
         for table in &self.tables {
             for row in table.rows_with_ids(self.session, &self.relay_state, &ids).await? {
-                // Route the row to find its topic and key. A row from a table has no known transaction.
+                // Route the row to find its topic and key. A row from a table has no known
+                // transaction.
                 if let Located::At(location) =
                     self.router.locate(&row.event, &Transaction::default())
                 {

@@ -49,7 +49,8 @@ pub struct VerifyReport {
     pub not_read: BTreeMap<String, u64>,
     /// What could not be compared, and why.
     pub notes: Vec<String>,
-    /// How many of the records in `unknown` belong to a row after all, according to that row's receipt. `finish` subtracts this number.
+    /// How many of the records in `unknown` belong to a row after all, according to that row's
+    /// receipt. `finish` subtracts this number.
     #[serde(skip)]
     retracted_unknown: u64,
 }
@@ -65,7 +66,8 @@ pub struct MissingCauses {
     pub printed: u64,
     /// They are either lost, or in a former Kafka cluster.
     pub uncertain_cluster: u64,
-    /// They have no receipt, and their rows may be among those that already existed, and were skipped, when the relay was set up.
+    /// They have no receipt, and their rows may be among those that already existed, and were
+    /// skipped, when the relay was set up.
     pub maybe_before_setup: u64,
     pub no_receipt: u64,
 }
@@ -148,11 +150,12 @@ impl VerifyReport {
         }
     }
 
-    /// Stops counting a record as unknown, once a receipt has shown that it belongs to a row. The record had matched no event because
-    /// an earlier configuration gave it another topic or key than the current routes do.
+    /// Stops counting a record as unknown, once a receipt has shown that it belongs to a row. The
+    /// record had matched no event because an earlier configuration gave it another topic or
+    /// key than the current routes do.
     pub(super) fn retract_unknown(&mut self, topic: &ComparedTopic, record: &TopicRecord) {
-        // The count is corrected only in `finish`. A large comparison reads the topics in several passes, and a later
-        // pass may be the one that counts this record.
+        // The count is corrected only in `finish`. A large comparison reads the topics in several
+        // passes, and a later pass may be the one that counts this record.
         self.retracted_unknown += 1;
         self.unknown.examples.retain(|example| {
             example.topic != *topic.name
@@ -208,7 +211,8 @@ impl Deviation {
         });
     }
 
-    /// Counts an event, and includes it in the fixes. `offset` is that of the offending record, if there is one.
+    /// Counts an event, and includes it in the fixes. `offset` is that of the offending record, if
+    /// there is one.
     fn add_event(
         &mut self,
         event: &ComparedEvent,
@@ -247,7 +251,8 @@ impl VerifyReport {
             Verdict::Deleted => self.absent.deleted += 1,
             Verdict::Compacted => self.absent.compacted += 1,
             Verdict::Found => self.events += 1,
-            // `Stale` is always an additional verdict. The same event also gets one such as `Found`, and is counted in `events` then.
+            // `Stale` is always an additional verdict. The same event also gets one such as
+            // `Found`, and is counted in `events` then.
             Verdict::Stale => self.stale.add_event(event, Some(event.last_offset), partitions),
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
@@ -264,7 +269,8 @@ impl VerifyReport {
 }
 
 impl MissingCauses {
-    /// Counts one missing event under the cause that `evidence`, the result of looking up its receipts, points to.
+    /// Counts one missing event under the cause that `evidence`, the result of looking up its
+    /// receipts, points to.
     fn add(&mut self, evidence: Evidence) {
         match evidence {
             Evidence::LostFromTopic => self.lost_from_topic += 1,

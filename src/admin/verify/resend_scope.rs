@@ -14,7 +14,8 @@ use crate::primitives::timestamp::Timestamp;
 /// Up to this many events are selected by their IDs.
 const MAX_IDS: usize = 50;
 
-/// The maximum number of commands for one [`ResendScope`]. Beyond that, a single wider command covers all events.
+/// The maximum number of commands for one [`ResendScope`]. Beyond that, a single wider command
+/// covers all events.
 const MAX_COMMANDS: usize = 5;
 
 /// The events to resend.
@@ -33,7 +34,8 @@ pub(super) struct ListedEvent {
     /// The event's identity, which `verify` keeps in memory instead of the ID.
     pub(super) identity: u64,
     event_group: u32,
-    /// The event's ID. It is `None` until the final scan of the tables has found the row with this identity.
+    /// The event's ID. It is `None` until the final scan of the tables has found the row with this
+    /// identity.
     pub(super) id: Option<String>,
 }
 
@@ -76,7 +78,8 @@ impl ResendScope {
         *period = period.union(event_period);
     }
 
-    /// Returns the commands that resend the events. `tables` are the names of the compared tables, by index.
+    /// Returns the commands that resend the events. `tables` are the names of the compared tables,
+    /// by index.
     pub(super) fn commands(&self, groups: &EventGroups, tables: &[String]) -> Vec<String> {
         // A relay with one table needs no `--table`.
         let table_of = |group: u32| match tables {
@@ -143,7 +146,8 @@ impl CreationPeriod {
 }
 
 impl GroupSelection<'_> {
-    /// Returns a selection that covers both: it keeps only their common filters, and spans both periods.
+    /// Returns a selection that covers both: it keeps only their common filters, and spans both
+    /// periods.
     fn union(self, other: Self) -> Self {
         Self {
             table: self.table.filter(|it| Some(*it) == other.table),

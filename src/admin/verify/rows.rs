@@ -1,4 +1,5 @@
-//! Reads the outbox rows for `pgoutbox verify`, each with its status according to the relay's stored state.
+//! Reads the outbox rows for `pgoutbox verify`, each with its status according to the relay's
+//! stored state.
 //!
 //! It selects only the columns that give an event's time, or determine its topic, key, partition
 //! and ID. The server computes the other values, such as the status.
@@ -60,7 +61,8 @@ pub(super) struct ComparedTable {
     pub(super) has_insert_order: bool,
     /// Whether a column holds each row's creation time.
     pub(super) has_creation_time: bool,
-    /// How far a creation time can be ahead of its record's timestamp, because the column may hold local time.
+    /// How far a creation time can be ahead of its record's timestamp, because the column may hold
+    /// local time.
     pub(super) max_lead_micros: i64,
     /// The indexes, in the table's shape, of the columns that are read.
     columns: Vec<usize>,
@@ -70,7 +72,8 @@ pub(super) struct ComparedTable {
     condition: Condition,
     /// Whether the ID column has an index, so that a lookup by ID needs no table scan.
     has_id_index: bool,
-    /// The names and OIDs under which the table's receipts are stored. Empty if the database role cannot read them.
+    /// The names and OIDs under which the table's receipts are stored. Empty if the database role
+    /// cannot read them.
     pub(super) receipt_sources: Vec<ReceiptSource>,
 }
 
@@ -79,13 +82,14 @@ pub(super) struct ComparedRow {
     /// The row as an event. The columns that were not read are NULL.
     pub(super) event: OutboxEvent,
     pub(super) status: RowStatus,
-    /// The value of the column that records the insert order, or else the creation time, or else 0.
+    /// The value of the column that records the insert order, or else the creation time, or
+    /// else 0.
     pub(super) insert_order: i64,
     /// The row's creation time since the Unix epoch, if it has one.
     pub(super) created_micros: Option<i64>,
     pub(super) has_null_payload: bool,
-    /// Whether the row existed when the relay was set up: certainly, possibly or not. This can explain why an event has neither a Kafka
-    /// record nor a receipt.
+    /// Whether the row existed when the relay was set up: certainly, possibly or not. This can
+    /// explain why an event has neither a Kafka record nor a receipt.
     pub(super) evidence: Evidence,
 }
 
@@ -121,22 +125,26 @@ impl RelayStateSnapshot {
         Ok(relay_state)
     }
 
-    /// Returns two SQL expressions for a row of `table`: whether it is an event of a selected shard, and its status.
-    /// The status is `'w'` (waiting) if the row is unprocessed, `'e'` (earlier) if it predates the relay, and NULL if it
-    /// is processed.
+    /// Returns two SQL expressions for a row of `table`: whether it is an event of a selected
+    /// shard, and its status. The status is `'w'` (waiting) if the row is unprocessed, `'e'`
+    /// (earlier) if it predates the relay, and NULL if it is processed.
     fn event_and_status_sql(&self, table: &Table) -> (String, String) {
-        // This gives the condition for one shard's rows, and the `WHEN` clause that yields their status.
+        // This gives the condition for one shard's rows, and the `WHEN` clause that yields their
+        // status.
         let sql_for_shard = |RelayView { stored, state, .. }: &RelayView| {
             // `published_from` is the snapshot that was taken at the relay's setup, so the rows
             // that are visible in it predate the relay. The snapshot means nothing if the state is
             // untrusted.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
-                    // Express the setup as a `Progress`, to reuse its SQL. That covers a row if the row's `xmin` precedes `horizon`,
-                    // or if the value of its transaction ID column is visible in the snapshot.
+                    // Express the setup as a `Progress`, to reuse its SQL. That covers a row if the
+                    // row's `xmin` precedes `horizon`, or if the value of its
+                    // transaction ID column is visible in the snapshot.
                     //
-                    // - With such a column, `horizon` need only cover the transactions before the oldest one that was running at the setup.
-                    // - Without one, only `horizon` applies, so it is set to cover every transaction that had begun by the setup.
+                    // - With such a column, `horizon` need only cover the transactions before the
+                    //   oldest one that was running at the setup.
+                    // - Without one, only `horizon` applies, so it is set to cover every
+                    //   transaction that had begun by the setup.
                     let progress_at_setup = Progress {
                         horizon: if table.xid_column.is_some() {
                             snapshot.xmin()
@@ -151,7 +159,8 @@ impl RelayStateSnapshot {
             };
             let is_unprocessed = state.unprocessed_sql(table);
             let is_event = state.row_filter_sql(table);
-            // With a status column, an unmarked row is still to be sent even if it predates the relay.
+            // With a status column, an unmarked row is still to be sent even if it predates the
+            // relay.
             let status_sql = match state.polled_status_column(table) {
                 Some(_) => format!(
                     "CASE WHEN {is_unprocessed} THEN 'w' WHEN {predates_relay} THEN 'e' END"
@@ -176,7 +185,8 @@ impl RelayStateSnapshot {
 }
 
 impl ComparedTable {
-    /// Prepares the query of every outbox table, for the rows that were created from `since` and before `until`.
+    /// Prepares the query of every outbox table, for the rows that were created from `since` and
+    /// before `until`.
     pub(super) async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -214,8 +224,9 @@ impl ComparedTable {
         Ok(tables)
     }
 
-    /// Builds the table's query from three SQL expressions for a row: whether it is an event of this relay, its status, and whether it
-    /// predates the relay's setup. The caller fills in `receipt_sources`.
+    /// Builds the table's query from three SQL expressions for a row: whether it is an event of
+    /// this relay, its status, and whether it predates the relay's setup. The caller fills in
+    /// `receipt_sources`.
     fn new(
         table: Arc<Table>,
         is_event_sql: &str,
@@ -231,8 +242,9 @@ impl ComparedTable {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
 
-        // Read the columns that determine an event's topic, key, partition and ID, and the column with its creation time. Also read
-        // the `receipt_time` column, whose value tells apart the receipts of rows that have the same ID.
+        // Read the columns that determine an event's topic, key, partition and ID, and the column
+        // with its creation time. Also read the `receipt_time` column, whose value tells
+        // apart the receipts of rows that have the same ID.
         let routing_columns = router.location_columns(shape);
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
@@ -286,8 +298,8 @@ impl ComparedTable {
         self.table.name.to_string()
     }
 
-    /// Passes the rows that existed when the scan began to `on_row`, in any order, until that returns `false`.
-    /// `on_progress` receives the fraction of the table that has been read.
+    /// Passes the rows that existed when the scan began to `on_row`, in any order, until that
+    /// returns `false`. `on_progress` receives the fraction of the table that has been read.
     pub(super) async fn scan_rows(
         &self,
         session: &SqlSession,
@@ -355,8 +367,8 @@ impl ComparedTable {
         }
     }
 
-    /// Returns the rows with these IDs, whenever they were created. Returns none if the ID column has no index, because
-    /// that would take a scan of the whole table.
+    /// Returns the rows with these IDs, whenever they were created. Returns none if the ID column
+    /// has no index, because that would take a scan of the whole table.
     pub(super) async fn rows_with_ids(
         &self,
         session: &SqlSession,
@@ -387,13 +399,14 @@ impl ComparedTable {
     }
 }
 
-/// Returns the tables for which the relay has receipts. Returns `None` if the database has no receipts, or the current
-/// database role cannot read them.
+/// Returns the tables for which the relay has receipts. Returns `None` if the database has no
+/// receipts, or the current database role cannot read them.
 async fn receipt_sources(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
-    // Receipts are stored under the slot's name without a shard's suffix, so a configuration without a slot has none.
+    // Receipts are stored under the slot's name without a shard's suffix, so a configuration
+    // without a slot has none.
     let Some(relay_or_set_name) = &config.source.sharding.set_name else { return Ok(None) };
     // `None` checks the privileges of the SQL session's own database role.
     if !ReceiptAccess::read(session, None).await?.may_read() {
@@ -412,8 +425,8 @@ pub(super) fn id_column(table: &Table) -> Option<(String, u32)> {
     }
 }
 
-/// Returns whether `text`, which comes from a record, is sure to be valid input for this type. Invalid input would make
-/// the server reject the whole query.
+/// Returns whether `text`, which comes from a record, is sure to be valid input for this type.
+/// Invalid input would make the server reject the whole query.
 pub(super) fn is_valid_for_type(type_oid: u32, text: &str) -> bool {
     // A UUID has the form xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx.
     let is_uuid = || {

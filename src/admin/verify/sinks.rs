@@ -1,4 +1,5 @@
-//! Finds and connects to the configured Kafka sinks for `pgoutbox verify`, which cannot read back from any other sink.
+//! Finds and connects to the configured Kafka sinks for `pgoutbox verify`, which cannot read back
+//! from any other sink.
 
 use std::collections::HashMap;
 
@@ -9,7 +10,8 @@ use crate::sink::kafka::log::TopicLogs;
 /// The Kafka `client.id` of the command.
 pub(super) const KAFKA_CLIENT_ID: &str = "pgoutbox-verify";
 
-/// Connects a topic reader to each Kafka sink, and returns them by sink index. Fails if there is no Kafka sink.
+/// Connects a topic reader to each Kafka sink, and returns them by sink index. Fails if there is no
+/// Kafka sink.
 pub(super) async fn connect_topic_readers(
     config: &Config<PostgresConfig>,
 ) -> Result<HashMap<usize, TopicLogs>, Failure> {
@@ -35,7 +37,8 @@ pub(super) fn kafka_sinks(
     })
 }
 
-/// Returns the target's topic name, unless the target is not a topic or its name has template placeholders.
+/// Returns the target's topic name, unless the target is not a topic or its name has template
+/// placeholders.
 pub(super) fn literal_topic(target: &TargetConfig) -> Option<String> {
     if let TargetConfig::Topic { topic, .. } = target { topic.literal() } else { None }
 }

@@ -1,4 +1,5 @@
-//! Determines from a receipt where an event went, and in which Kafka cluster `pgoutbox verify` must look for its record.
+//! Determines from a receipt where an event went, and in which Kafka cluster `pgoutbox verify` must
+//! look for its record.
 //!
 //! The routes and sinks may have been different when the receipt was written.
 
@@ -10,8 +11,9 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
 use crate::sink::ClusterIdentity;
 use crate::sink::kafka::log::TopicLogs;
 
-/// The name of the default sink, which only prints events, in a trial or a configuration without `sinks`. Old receipts can name it:
-/// up to release 0.6.0, a trial could continue from a polling relay's stored progress, and so print events that were meant for Kafka.
+/// The name of the default sink, which only prints events, in a trial or a configuration without
+/// `sinks`. Old receipts can name it: up to release 0.6.0, a trial could continue from a polling
+/// relay's stored progress, and so print events that were meant for Kafka.
 const PRINTING_SINK: &str = "stdout";
 
 /// Where an event went, according to its receipt.
@@ -19,7 +21,8 @@ const PRINTING_SINK: &str = "stdout";
 pub(super) enum Whereabouts {
     /// The event was printed, which does not deliver it.
     Printed,
-    /// The event was skipped, dead-lettered in the database, or accepted by an operator as undelivered.
+    /// The event was skipped, dead-lettered in the database, or accepted by an operator as
+    /// undelivered.
     SkippedOrDead,
     /// A route discarded the event.
     Dropped,
@@ -47,7 +50,8 @@ pub(super) struct ConnectedClusters(Vec<ConnectedCluster>);
 struct ConnectedCluster {
     sink_index: usize,
     sink_name: String,
-    /// The cluster's ID and a digest of its broker addresses, or `None` if the cluster has reported no ID.
+    /// The cluster's ID and a digest of its broker addresses, or `None` if the cluster has
+    /// reported no ID.
     identity: Option<ClusterIdentity>,
 }
 
@@ -92,22 +96,25 @@ impl ConnectedClusters {
             return self.locate_cluster(cluster, current_topic);
         }
 
-        // The receipt names no cluster, so it is from a sink other than Kafka, or from a release before 0.7.0.
+        // The receipt names no cluster, so it is from a sink other than Kafka, or from a release
+        // before 0.7.0.
         let sink_with_same_name =
             self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink_index);
         let in_kafka = Whereabouts::Kafka {
             sink: sink_with_same_name.unwrap_or(current_topic.sink),
             cluster: ClusterMatch::Uncertain,
         };
-        // `record` is the partition and offset of the event's record, which only a Kafka sink reports.
+        // `record` is the partition and offset of the event's record, which only a Kafka sink
+        // reports.
         if receipt.record.is_some() {
             return in_kafka;
         }
         if sink_name == PRINTING_SINK {
             return Whereabouts::Printed;
         }
-        // Kafka omits the offset when it acknowledges some retries. So a receipt without an offset still counts as Kafka's if it names
-        // a configured Kafka sink and the event's current topic.
+        // Kafka omits the offset when it acknowledges some retries. So a receipt without an offset
+        // still counts as Kafka's if it names a configured Kafka sink and the event's
+        // current topic.
         if sink_with_same_name.is_some() && in_kafka.is_in_topic(current_topic, disposition) {
             return in_kafka;
         }
@@ -127,8 +134,8 @@ impl ConnectedClusters {
             return Whereabouts::Kafka { sink, cluster: ClusterMatch::Same };
         }
 
-        // A cluster that was erased and rebuilt has a new ID at the same addresses. That loss of events must not be
-        // mistaken for a planned move to another cluster.
+        // A cluster that was erased and rebuilt has a new ID at the same addresses. That loss of
+        // events must not be mistaken for a planned move to another cluster.
         let may_be_rebuilt = |cluster: &ConnectedCluster| {
             cluster
                 .identity
@@ -141,8 +148,8 @@ impl ConnectedClusters {
         }
     }
 
-    /// Returns the index of a sink whose cluster `matches`. Several sinks can share a cluster, so it prefers the sink of
-    /// the current topic.
+    /// Returns the index of a sink whose cluster `matches`. Several sinks can share a cluster, so
+    /// it prefers the sink of the current topic.
     fn find_sink(
         &self,
         current_topic: &ComparedTopic,

@@ -1,4 +1,5 @@
-//! Finds out why `pgoutbox wait` timed out. It checks the database and the brokers, and does not contact the relay.
+//! Finds out why `pgoutbox wait` timed out. It checks the database and the brokers, and does not
+//! contact the relay.
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use crate::sink::start::probe_sinks;
 /// The time limit for the check of the database, and for the concurrent check of the sinks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the likely causes for one relay or shard: at most one from the database, and one from the sinks. Both are
-/// reported, because an unreachable broker can be the reason why no relay is active.
+/// Returns the likely causes for one relay or shard: at most one from the database, and one from
+/// the sinks. Both are reported, because an unreachable broker can be the reason why no relay is
+/// active.
 pub async fn diagnose(config: &Config) -> Vec<Failure> {
     let database = async {
         let postgres_config = config.postgres()?;
@@ -28,8 +30,8 @@ pub async fn diagnose(config: &Config) -> Vec<Failure> {
     database.into_iter().chain(sinks).collect()
 }
 
-/// Returns the first of these problems: a failed preflight check, no active relay, or a gap that has a fix. Returns `None`
-/// if there is none, or if the database cannot be checked.
+/// Returns the first of these problems: a failed preflight check, no active relay, or a gap that
+/// has a fix. Returns `None` if there is none, or if the database cannot be checked.
 async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failure> {
     let source = &config.source;
     let settings = Settings::from_config(config).ok()?;
@@ -56,8 +58,8 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
     })
 }
 
-/// Probes the sinks, and returns the failure of the first unavailable one. The message says "this host", because the relay
-/// may run on another.
+/// Probes the sinks, and returns the failure of the first unavailable one. The message says "this
+/// host", because the relay may run on another.
 async fn find_sink_problem(config: &Config) -> Option<Failure> {
     let Ok(probes) = timeout(CHECK_TIMEOUT, probe_sinks(config)).await else {
         let failure = Failure::transient("a broker does not respond to this host");

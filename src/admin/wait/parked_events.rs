@@ -1,4 +1,5 @@
-//! Decides whether `pgoutbox wait` keeps waiting for parked events, or fails because they need an operator.
+//! Decides whether `pgoutbox wait` keeps waiting for parked events, or fails because they need an
+//! operator.
 
 use super::undeliverable;
 use crate::config::{Config, PostgresConfig, SourceMode, WalBudget};
@@ -36,8 +37,8 @@ impl ParkedCheck {
     ) -> Result<Option<String>, Failure> {
         let Some(first) = groups.first() else { return Ok(None) };
         let count: u64 = groups.iter().map(|group| group.events).sum();
-        // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
-        // are delivered when the outage ends, so keep waiting for them.
+        // With a WAL budget, the relay parks events during a broker outage so that the slot can
+        // advance. They are delivered when the outage ends, so keep waiting for them.
         let parks_during_outage =
             source.mode == SourceMode::Wal && source.wal_budget != WalBudget::Off;
 

@@ -11,8 +11,8 @@ use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows in renamed tables";
 
-/// Returns the reason to keep waiting if a table that had a configured name may have undelivered rows.
-/// Fails if the relay will not read those rows.
+/// Returns the reason to keep waiting if a table that had a configured name may have undelivered
+/// rows. Fails if the relay will not read those rows.
 /// Call this after checking the configured tables.
 pub(super) async fn check(
     session: &SqlSession,
@@ -53,7 +53,8 @@ pub(super) async fn check(
         }
     }
 
-    // The checks refer to tables by name, so after a concurrent migration they may have read a new, empty table.
+    // The checks refer to tables by name, so after a concurrent migration they may have read a new,
+    // empty table.
     let was_renamed = has_outdated_name(session, catalog).await?;
     Ok(was_renamed.then(|| "a table was renamed during the check".to_owned()))
 }

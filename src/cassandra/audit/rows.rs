@@ -43,7 +43,8 @@ impl UnreadRows {
     }
 }
 
-/// Records that an operator has resent these stray rows or accepted them as undelivered, so that the audit ignores them.
+/// Records that an operator has resent these stray rows or accepted them as undelivered, so that
+/// the audit ignores them.
 pub async fn settle(
     connected: &GroupConnection,
     bucket: &StrayBucket,
@@ -75,7 +76,8 @@ impl<'a> GroupRecords<'a> {
         })
     }
 
-    /// Returns the bucket's unread rows. To limit the load on the cluster, a background audit stops after the first page that has any.
+    /// Returns the bucket's unread rows. To limit the load on the cluster, a background audit stops
+    /// after the first page that has any.
     pub(super) async fn find_unread(
         &self,
         bucket: &StrayBucket,
@@ -86,12 +88,14 @@ impl<'a> GroupRecords<'a> {
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
         let whole_bucket =
             BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX };
-        // The reader takes a hint about the minute of most offsets, which is unknown for a stray bucket.
+        // The reader takes a hint about the minute of most offsets, which is unknown for a stray
+        // bucket.
         let likely_minute = None;
         reader.open([whole_bucket], likely_minute);
 
         loop {
-            // `complete_to` is the offset up to which the rows have been returned, or `None` at the end of the bucket.
+            // `complete_to` is the offset up to which the rows have been returned, or `None` at the
+            // end of the bucket.
             let (rows, complete_to) = reader.next().await?;
             let mut ids_by_minute = BTreeMap::<_, HashSet<_>>::new();
             for row in rows.iter().filter(|row| !self.needs_no_log_entry(bucket, row.id.offset)) {
@@ -110,8 +114,8 @@ impl<'a> GroupRecords<'a> {
         }
     }
 
-    /// Returns whether a row needs no entry in a sent log, because it was consumed before the group began or is yet to
-    /// be read.
+    /// Returns whether a row needs no entry in a sent log, because it was consumed before the group
+    /// began or is yet to be read.
     fn needs_no_log_entry(&self, bucket: &StrayBucket, offset: Offset) -> bool {
         let config = &self.outbox.config;
         let Some(partition) =
@@ -120,17 +124,21 @@ impl<'a> GroupRecords<'a> {
             return false;
         };
 
-        // A partition's floor is the offset up to which rows were consumed or skipped before the group began.
+        // A partition's floor is the offset up to which rows were consumed or skipped before the
+        // group began.
         let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
         let Some((start, minute)) = start.zip(self.minute_of_bucket(bucket)) else {
-            // The group has not begun to read the topic, the row is at or below the floor, or its bucket is not named after a minute.
-            // The relay's progress then says nothing about the row. A row in the bucket that its offset calls for is assumed to be found
-            // by whoever consumes the topic. No consumer looks in any other bucket, so a row there counts as unread unless it is logged.
+            // The group has not begun to read the topic, the row is at or below the floor, or its
+            // bucket is not named after a minute. The relay's progress then says
+            // nothing about the row. A row in the bucket that its offset calls for is assumed to be
+            // found by whoever consumes the topic. No consumer looks in any other
+            // bucket, so a row there counts as unread unless it is logged.
             return is_in_expected_bucket(&config.buckets, &bucket.bucket, offset);
         };
 
-        // The relay reads a minute's bucket completely, including misplaced rows. So it will still read this row, unless it has
-        // finished sweeping the bucket's minute. A bucket beyond the next minute is too far in the future to wait for.
+        // The relay reads a minute's bucket completely, including misplaced rows. So it will still
+        // read this row, unless it has finished sweeping the bucket's minute. A bucket
+        // beyond the next minute is too far in the future to wait for.
         let progress =
             self.shard(bucket).and_then(|(_, progress)| progress.topics.get(&bucket.topic));
         let first_unswept_minute = progress.map_or(start.cursor, TopicProgress::swept_up_to).minute;
@@ -138,7 +146,8 @@ impl<'a> GroupRecords<'a> {
         (first_unswept_minute..=next_minute).contains(&minute)
     }
 
-    /// Returns those of `ids` that no log records as settled. All their offsets must be in `minute`.
+    /// Returns those of `ids` that no log records as settled. All their offsets must be in
+    /// `minute`.
     async fn unrecorded(
         &self,
         bucket: &StrayBucket,
@@ -147,8 +156,9 @@ impl<'a> GroupRecords<'a> {
     ) -> Result<HashSet<RowId>, Failure> {
         let mut ids = self.settled_strays.unrecorded(&settled_topic(bucket), minute, ids).await?;
         let Some((sent, _)) = self.shard(bucket) else { return Ok(ids) };
-        // The relay may have read the bucket under an earlier configuration. The sent log is looked up by minute, so try each minute under
-        // which the relay could have logged the rows: the one in the bucket's name, that of the rows' offsets, and its two neighbors.
+        // The relay may have read the bucket under an earlier configuration. The sent log is looked
+        // up by minute, so try each minute under which the relay could have logged the
+        // rows: the one in the bucket's name, that of the rows' offsets, and its two neighbors.
         for minute in
             self.minute_of_bucket(bucket).into_iter().chain([minute, minute - 1, minute + 1])
         {
@@ -157,8 +167,9 @@ impl<'a> GroupRecords<'a> {
         Ok(ids)
     }
 
-    /// Returns whether the bucket has a row whose UUID is not time-based. Only a `uuid` column allows that. It sorts by
-    /// version first, so those rows are below the lowest offset or above the highest.
+    /// Returns whether the bucket has a row whose UUID is not time-based. Only a `uuid` column
+    /// allows that. It sorts by version first, so those rows are below the lowest offset or
+    /// above the highest.
     async fn has_invalid_offsets(&self, bucket: &StrayBucket) -> Result<bool, Failure> {
         let Outbox {
             client,
@@ -173,7 +184,8 @@ impl<'a> GroupRecords<'a> {
             return Ok(false);
         }
         let offset = identifier(&config.columns.offset);
-        // `in_bucket` is the CQL condition on topic, partition and bucket name. `convert` turns an offset into the column's UUID.
+        // `in_bucket` is the CQL condition on topic, partition and bucket name. `convert` turns an
+        // offset into the column's UUID.
         let queries = [('<', Offset::MIN), ('>', Offset::MAX)].map(|(operator, bound)| {
             let text = format!(
                 "SELECT {offset} FROM {} WHERE {in_bucket} AND {offset} {operator} ? LIMIT 1",
@@ -192,7 +204,8 @@ impl<'a> GroupRecords<'a> {
         Ok(client.run_all(name, &queries, *consistency).await?.iter().any(|it| !it.rows.is_empty()))
     }
 
-    /// Returns the minute that the bucket's name denotes, or `None` if it denotes none under the configuration.
+    /// Returns the minute that the bucket's name denotes, or `None` if it denotes none under the
+    /// configuration.
     fn minute_of_bucket(&self, bucket: &StrayBucket) -> Option<i64> {
         match &self.outbox.config.buckets {
             Buckets::Minutes(format) => format.minute_of(&bucket.bucket),
@@ -201,7 +214,8 @@ impl<'a> GroupRecords<'a> {
         }
     }
 
-    /// Returns the sent log and the progress of the shard that owns the bucket's partition, or `None` for a negative partition number.
+    /// Returns the sent log and the progress of the shard that owns the bucket's partition, or
+    /// `None` for a negative partition number.
     fn shard(&self, bucket: &StrayBucket) -> Option<&(SentLog, Progress)> {
         let partition = usize::try_from(bucket.partition).ok()?;
         let shard_index = partition.checked_rem(self.shards.len())?;
@@ -214,8 +228,8 @@ fn settled_log(GroupConnection { outbox, registry, group }: &GroupConnection) ->
     SentLog::new(&registry.relay_state(group, 0), &outbox.config)
 }
 
-/// Returns the pseudo-topic under which settled stray rows are logged. Under their real topic, retention would delete the
-/// log entries but leave the rows, which would then look unread again.
+/// Returns the pseudo-topic under which settled stray rows are logged. Under their real topic,
+/// retention would delete the log entries but leave the rows, which would then look unread again.
 fn settled_topic(bucket: &StrayBucket) -> String {
     format!("/stray/{}", bucket.topic)
 }

@@ -1,4 +1,5 @@
-//! Connects the `scylla` driver to the cluster for the Cassandra client, with the configured login, TLS and data center.
+//! Connects the `scylla` driver to the cluster for the Cassandra client, with the configured login,
+//! TLS and data center.
 //!
 //! The driver's own retries are disabled, so that the caller decides what to do after a failure.
 
@@ -21,7 +22,8 @@ use crate::net::password;
 use crate::net::system_roots::add_system_roots;
 use crate::primitives::failure::Failure;
 
-/// The client's timeout for one request. It exceeds the server's own timeouts, whose errors are more informative.
+/// The client's timeout for one request. It exceeds the server's own timeouts, whose errors are
+/// more informative.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,8 +39,9 @@ pub(super) async fn open_session(config: &CassandraConfig) -> Result<Session, Fa
     let profile = ExecutionProfile::builder()
         .load_balancing_policy(policy.build())
         .retry_policy(std::sync::Arc::new(FallthroughRetryPolicy::new()))
-        // With the default, `LOCAL_SERIAL`, conditional writes could succeed in each data center separately, and two
-        // instances could both take the lease that makes one of them the active relay.
+        // With the default, `LOCAL_SERIAL`, conditional writes could succeed in each data center
+        // separately, and two instances could both take the lease that makes one of them
+        // the active relay.
         .serial_consistency(Some(SerialConsistency::Serial))
         .request_timeout(Some(REQUEST_TIMEOUT));
 
@@ -83,8 +86,9 @@ pub(super) fn datacenters(session: &Session) -> Vec<String> {
     names
 }
 
-/// Builds the driver's TLS settings. The driver knows nodes only by IP address, and checks that address against their
-/// certificates. If `verify_address` is false, a mismatch is accepted, but the certificate chain is still verified.
+/// Builds the driver's TLS settings. The driver knows nodes only by IP address, and checks that
+/// address against their certificates. If `verify_address` is false, a mismatch is accepted, but
+/// the certificate chain is still verified.
 fn tls_config(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failure> {
     let mut builder = load_tls_files(files).map_err(|error| {
         Failure::fixable("cannot load the files of `source.cassandra.tls`")

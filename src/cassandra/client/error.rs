@@ -1,7 +1,9 @@
-//! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class and a fix. The class is *transient*
-//! if a retry may succeed, and *fixable* if an operator must change something first.
+//! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class
+//! and a fix. The class is *transient* if a retry may succeed, and *fixable* if an operator must
+//! change something first.
 //!
-//! A failure that callers must recognize also gets one of the codes below, which `Failure::error_code` returns.
+//! A failure that callers must recognize also gets one of the codes below, which
+//! `Failure::error_code` returns.
 
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind, DbError, ExecutionError,
@@ -23,11 +25,12 @@ const INVALID_STATEMENT: &str = "invalid";
 const READ_FAILURE: &str = "read_failure";
 const READ_TIMEOUT: &str = "read_timeout";
 
-/// This many read timeouts without a success indicate an outage, rather than a read that is too large.
+/// This many read timeouts without a success indicate an outage, rather than a read that is too
+/// large.
 const TIMEOUTS_FOR_OUTAGE: u32 = 3;
 
-/// Decides whether to retry a failed read in smaller parts. After a successful read, the caller must reset the count of timeouts
-/// by replacing this value with `ReadSplitter::default()`.
+/// Decides whether to retry a failed read in smaller parts. After a successful read, the caller
+/// must reset the count of timeouts by replacing this value with `ReadSplitter::default()`.
 #[derive(Debug, Default)]
 pub struct ReadSplitter {
     /// The number of read timeouts since the last success or suspected outage.
@@ -35,8 +38,8 @@ pub struct ReadSplitter {
 }
 
 impl ReadSplitter {
-    /// Records a failed read, and returns whether smaller reads may succeed. That holds for an aborted read and for a timeout,
-    /// except that every third timeout is treated as an outage.
+    /// Records a failed read, and returns whether smaller reads may succeed. That holds for an
+    /// aborted read and for a timeout, except that every third timeout is treated as an outage.
     pub fn may_split(&mut self, failure: &Failure) -> bool {
         match failure.error_code() {
             Some(READ_FAILURE) => true,
@@ -53,7 +56,8 @@ impl ReadSplitter {
     }
 }
 
-/// Returns whether the server has rejected the statement as invalid, so that repeating it cannot help.
+/// Returns whether the server has rejected the statement as invalid, so that repeating it cannot
+/// help.
 pub fn is_invalid_statement(failure: &Failure) -> bool {
     failure.error_code() == Some(INVALID_STATEMENT)
 }
@@ -71,8 +75,8 @@ pub(super) fn classify_connect_error(
     failure.while_doing(&format!("connecting to Cassandra at `{}`", contact_points.join(", ")))
 }
 
-/// Classifies the error of a statement on `table`. `consistency` is the level that the caller chose, if it chose one, and
-/// `user` is the login name for a suggested `GRANT`.
+/// Classifies the error of a statement on `table`. `consistency` is the level that the caller
+/// chose, if it chose one, and `user` is the login name for a suggested `GRANT`.
 pub(super) fn classify_statement_error(
     error: &ExecutionError,
     statement: &str,
@@ -164,8 +168,8 @@ fn classify_pool_error(error: &ConnectionPoolError) -> Failure {
     }
 }
 
-/// Returns a transient failure if `message` says that the server cannot read its `system_auth` keyspace. Only the text
-/// distinguishes that outage from a wrong password or a missing grant.
+/// Returns a transient failure if `message` says that the server cannot read its `system_auth`
+/// keyspace. Only the text distinguishes that outage from a wrong password or a missing grant.
 fn auth_outage(message: &str) -> Option<Failure> {
     let fix = "restore the missing replicas of `system_auth` (`nodetool status system_auth`)";
     message.starts_with("Unable to perform auth").then(|| Failure::transient(message).fix(fix))

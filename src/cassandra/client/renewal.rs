@@ -1,5 +1,6 @@
-//! Holds the Cassandra client's driver session, and replaces it when a TLS file changes. The driver would otherwise
-//! reconnect with the old certificate forever. If connecting with the new files fails, the old session stays in use.
+//! Holds the Cassandra client's driver session, and replaces it when a TLS file changes. The driver
+//! would otherwise reconnect with the old certificate forever. If connecting with the new files
+//! fails, the old session stays in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl RenewingSession {
     }
 }
 
-/// Opens a new session and sends it to `current` whenever the TLS files differ from `loaded_contents`.
+/// Opens a new session and sends it to `current` whenever the TLS files differ from
+/// `loaded_contents`.
 async fn reconnect_on_change(
     config: CassandraConfig,
     mut loaded_contents: Vec<Vec<u8>>,
@@ -70,8 +72,8 @@ async fn open(config: &CassandraConfig) -> Result<Arc<CachingSession>, Failure> 
     Ok(Arc::new(CachingSession::from(session, MAX_CACHED_STATEMENTS)))
 }
 
-/// Returns the contents of the configured TLS files. An unreadable file counts as empty, because the attempt to connect
-/// will report that error.
+/// Returns the contents of the configured TLS files. An unreadable file counts as empty, because
+/// the attempt to connect will report that error.
 fn read_tls_files(config: &CassandraConfig) -> Vec<Vec<u8>> {
     let Some(tls) = &config.tls else { return Vec::new() };
     let identity = tls.identity.iter().flat_map(|(certificate, key)| [certificate, key]);

@@ -1,6 +1,8 @@
-//! Encodes statement parameters and decodes result rows in CQL's wire format, for the Cassandra client.
+//! Encodes statement parameters and decodes result rows in CQL's wire format, for the Cassandra
+//! client.
 //!
-//! Users choose the types of their columns, so the driver's statically typed interface cannot be used.
+//! Users choose the types of their columns, so the driver's statically typed interface cannot be
+//! used.
 
 use bytes::Bytes;
 use scylla::deserialize::row::ColumnIterator;
@@ -14,8 +16,8 @@ use smallvec::SmallVec;
 use crate::cassandra::offset::Offset;
 use crate::primitives::failure::Failure;
 
-/// A value that is bound to a statement. A number or text is converted to its column's integer or text type, and bytes are
-/// sent unchanged.
+/// A value that is bound to a statement. A number or text is converted to its column's integer or
+/// text type, and bytes are sent unchanged.
 #[derive(Clone, Debug)]
 pub enum Param {
     Null,
@@ -24,8 +26,9 @@ pub enum Param {
     Bytes(Bytes),
 }
 
-/// One row's values by column index, with `None` for null. They share the buffer of the whole response, and keep it in
-/// memory. The inline capacity is the five columns that are read from an outbox row.
+/// One row's values by column index, with `None` for null. They share the buffer of the whole
+/// response, and keep it in memory. The inline capacity is the five columns that are read from an
+/// outbox row.
 #[derive(Clone, Debug, Default)]
 pub struct Cells(SmallVec<[Option<Bytes>; 5]>);
 
@@ -180,13 +183,14 @@ impl Rows {
         Ok(Self { column_names: names, rows })
     }
 
-    /// Returns whether a conditional statement took effect, which its result's first column, `[applied]`, says.
+    /// Returns whether a conditional statement took effect, which its result's first column,
+    /// `[applied]`, says.
     pub fn is_applied(&self) -> bool {
         self.rows.first().and_then(|row| row.int(0)) == Some(1)
     }
 
-    /// Returns the first row and the index of `column` in it, if the result has both. After a conditional statement that
-    /// was not applied, that row holds the current values.
+    /// Returns the first row and the index of `column` in it, if the result has both. After a
+    /// conditional statement that was not applied, that row holds the current values.
     pub fn first_row_with_column(&self, column: &str) -> Option<(&Cells, usize)> {
         self.rows.first().zip(self.column_names.iter().position(|name| name == column))
     }

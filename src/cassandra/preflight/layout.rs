@@ -1,10 +1,11 @@
-//! Compares a sample of existing rows with the configuration, for the preflight checks. A relay that reads the wrong
-//! buckets would otherwise look healthy. This module does no I/O.
+//! Compares a sample of existing rows with the configuration, for the preflight checks. A relay
+//! that reads the wrong buckets would otherwise look healthy. This module does no I/O.
 //!
 //! The sample has the head (the first row) of each of some buckets.
 //!
 //! A wrong partition or bucket is an error only if it affects the
-//! *current* rows, the newest of the sample, because those show what the application's writers do now.
+//! *current* rows, the newest of the sample, because those show what the application's writers do
+//! now.
 
 use super::Check;
 use crate::cassandra::listing::BucketHead;
@@ -21,19 +22,24 @@ const MAX_ZONE_MINUTES: i64 = 18 * 60;
 /// Common formats of bucket names, which a fix can suggest.
 const PATTERNS: [&str; 5] =
     ["%Y-%m-%dT%H:%M", "%Y%m%d%H%M", "%Y-%m-%d %H:%M", "%Y-%m-%d-%H-%M", "%Y-%m-%dT%H:%M:00Z"];
-/// The formats that count from the Unix epoch, each with its setting's name and its units per minute.
+/// The formats that count from the Unix epoch, each with its setting's name and its units per
+/// minute.
 const EPOCHS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
 
-/// A row is current if it is within this many seconds of the newest one, or in the newest quarter of the sample.
+/// A row is current if it is within this many seconds of the newest one, or in the newest quarter
+/// of the sample.
 const CURRENT_SECONDS: f64 = 600.0;
 
-/// Unused partitions are reported only if the sample has at least this many buckets per configured partition.
+/// Unused partitions are reported only if the sample has at least this many buckets per configured
+/// partition.
 const MIN_SAMPLES_PER_PARTITION: usize = 4;
 
-/// Returns a check for each kind of mismatch in the sample, or a single passed check if there is none.
+/// Returns a check for each kind of mismatch in the sample, or a single passed check if there is
+/// none.
 ///
-/// Retention has deleted the regular rows before `cleaned_before`, so any that remain are stray and never count as current.
+/// Retention has deleted the regular rows before `cleaned_before`, so any that remain are stray and
+/// never count as current.
 pub fn check_rows(
     config: &CassandraConfig,
     heads: &[BucketHead],
@@ -59,7 +65,9 @@ pub fn check_rows(
     checks
 }
 
-/// Returns whether a row with this offset belongs in `bucket`. The bucket's minute may differ from the offset's by up to half of `ZONE_STEP_MINUTES`, because so small a difference cannot come from a wrong time zone.
+/// Returns whether a row with this offset belongs in `bucket`. The bucket's minute may differ from
+/// the offset's by up to half of `ZONE_STEP_MINUTES`, because so small a difference cannot come
+/// from a wrong time zone.
 pub fn is_in_expected_bucket(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
         Buckets::Minutes(format) => zone_shift_minutes(format, bucket, offset) == Some(0),
@@ -67,7 +75,8 @@ pub fn is_in_expected_bucket(buckets: &Buckets, bucket: &str, offset: Offset) ->
     }
 }
 
-/// Returns two lists, both newest first: the rows that have a time-based offset, and the current rows among them.
+/// Returns two lists, both newest first: the rows that have a time-based offset, and the current
+/// rows among them.
 fn dated_and_current<'a>(
     heads: &[&'a BucketHead],
     cleaned_before: Option<Timestamp>,
@@ -130,7 +139,8 @@ fn check_topics(
     Some(Check::warning("topics", Failure::fixable(message).fix("check `source.cassandra.topics`")))
 }
 
-/// Reports rows outside the configured partitions, or that the upper half of those partitions seems unused.
+/// Reports rows outside the configured partitions, or that the upper half of those partitions seems
+/// unused.
 fn check_partitions(
     config: &CassandraConfig,
     heads: &[&BucketHead],
@@ -176,7 +186,8 @@ fn check_partitions(
     Some(Check::warning("partitions", Failure::fixable(message).fix(fix)))
 }
 
-/// Reports rows in unexpected buckets. It is an error if both the whole sample and its current rows have too many.
+/// Reports rows in unexpected buckets. It is an error if both the whole sample and its current rows
+/// have too many.
 fn check_buckets(
     config: &CassandraConfig,
     heads: &[&BucketHead],
@@ -201,8 +212,9 @@ fn check_buckets(
         |buckets| format!("set `source.cassandra.buckets` to `{buckets}`"),
     ));
 
-    // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong. With a pool, no wrong bucket is
-    // tolerated, because the relay never reads a bucket whose name is missing from the pool.
+    // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong.
+    // With a pool, no wrong bucket is tolerated, because the relay never reads a bucket whose
+    // name is missing from the pool.
     let has_too_many_strays = |heads: &[&BucketHead]| {
         let tolerated = if is_pool { 0 } else { heads.len() / 2 };
         heads.iter().filter(|head| !is_expected(head)).count() > tolerated
@@ -210,8 +222,8 @@ fn check_buckets(
     Some(mismatch("buckets", failure, has_too_many_strays(heads) && has_too_many_strays(current)))
 }
 
-/// Returns how many minutes the bucket's name is ahead of its row's offset, rounded to the nearest time zone step. Returns
-/// `None` if the name does not have this format.
+/// Returns how many minutes the bucket's name is ahead of its row's offset, rounded to the nearest
+/// time zone step. Returns `None` if the name does not have this format.
 fn zone_shift_minutes(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
     let minutes = format.minute_of(bucket)?.checked_sub(minute_of(offset.time()))?;
     Some(
@@ -220,7 +232,8 @@ fn zone_shift_minutes(format: &MinuteFormat, bucket: &str, offset: Offset) -> Op
     )
 }
 
-/// Returns, as YAML, a `buckets` setting under which this row would be in the right bucket, if a known format gives one.
+/// Returns, as YAML, a `buckets` setting under which this row would be in the right bucket, if a
+/// known format gives one.
 fn suggest_buckets_setting(configured: &Buckets, head: &BucketHead) -> Option<String> {
     let bucket = &head.bucket;
     let offset = head.offset?;
@@ -228,7 +241,8 @@ fn suggest_buckets_setting(configured: &Buckets, head: &BucketHead) -> Option<St
         Buckets::Minutes(MinuteFormat::Pattern { pattern, .. }) => Some(pattern.as_str()),
         _ => None,
     };
-    // Read the bucket's name as UTC with each pattern. Its distance from the row's time is then the writers' time zone.
+    // Read the bucket's name as UTC with each pattern. Its distance from the row's time is then the
+    // writers' time zone.
     let by_pattern = configured_pattern.into_iter().chain(PATTERNS).find_map(|pattern| {
         let zone = zone_shift_minutes(
             &MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 },
@@ -256,8 +270,9 @@ mod tests {
     use crate::cassandra::preflight::Outcome;
     use crate::config::{Config, SourceConfig};
 
-    /// Checks `rows` against two partitions and the YAML setting `buckets`, where `{}` is the default of UTC minutes. Each
-    /// row is a partition and a bucket name, written at 2026-01-02T03:04:05Z. Returns "ok", "warning", or an error's fix.
+    /// Checks `rows` against two partitions and the YAML setting `buckets`, where `{}` is the
+    /// default of UTC minutes. Each row is a partition and a bucket name, written at
+    /// 2026-01-02T03:04:05Z. Returns "ok", "warning", or an error's fix.
     fn outcome_or_fix(buckets: &str, rows: &[(i64, &str)]) -> String {
         let text = format!(
             "source: {{cassandra: {{contact_points: a, keyspace: k, group: g, topics: t, partitions: 2, buckets: {buckets}}}}}"
@@ -288,7 +303,8 @@ mod tests {
 
     #[test]
     fn the_suggested_buckets_setting_matches_the_rows() {
-        // These name the rows' minute at UTC+05:30, at UTC-05:00, in epoch milliseconds and in epoch minutes.
+        // These name the rows' minute at UTC+05:30, at UTC-05:00, in epoch milliseconds and in
+        // epoch minutes.
         for bucket in ["2026-01-02T08:34", "202601012204", "1767323040000", "29455384"] {
             let fix = outcome_or_fix("{}", &[(0, bucket)]);
             // The suggested setting is the fix's second text in backticks.
@@ -299,7 +315,8 @@ mod tests {
 
     #[test]
     fn a_stray_row_is_only_a_warning() {
-        // The first bucket is one minute off, which is allowed. So only half of the buckets are wrong.
+        // The first bucket is one minute off, which is allowed. So only half of the buckets are
+        // wrong.
         assert_eq!(outcome_or_fix("{}", &[(0, "2026-01-02T03:05"), (1, "x")]), "warning");
         assert_eq!(outcome_or_fix("{}", &[(-1, "2026-01-02T03:04")]), "warning");
     }

@@ -1,7 +1,7 @@
 //! Finds out whether any consumer still needs the rows of a minute, before retention deletes them.
 //!
-//! Here, a group is either registered pgoutbox relays, one per shard, or another application, which is known only by
-//! the offsets that it commits to the lock table.
+//! Here, a group is either registered pgoutbox relays, one per shard, or another application, which
+//! is known only by the offsets that it commits to the lock table.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,8 @@ pub(super) struct Consumers {
 struct RelayNeeds {
     group: String,
     shard: Shard,
-    /// Where the group began to read. This includes each partition's floor. The group never needs the rows up to there.
+    /// Where the group began to read. This includes each partition's floor. The group never needs
+    /// the rows up to there.
     start: TopicStart,
     /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,
@@ -79,7 +80,8 @@ impl Consumers {
     ) -> Result<Self, Failure> {
         let mut relays = Vec::new();
         let config = &outbox.config;
-        // The `registry` lists the groups of pgoutbox relays, and `relay_states` gives the stored state of each shard of a group.
+        // The `registry` lists the groups of pgoutbox relays, and `relay_states` gives the stored
+        // state of each shard of a group.
         for group in registry.groups().await? {
             // If our own group has not registered the topic yet, it needs all of its rows.
             let default_start = (group.name == config.group).then(TopicStart::default);
@@ -110,7 +112,8 @@ impl Consumers {
             }
         }
 
-        // Every group in the lock table that has none of these relays belongs to another application.
+        // Every group in the lock table that has none of these relays belongs to another
+        // application.
         let locks = LockTable::new(outbox);
         let mut others = BTreeMap::<_, ExternalNeeds>::new();
         for lock in locks.all().await? {
@@ -134,8 +137,8 @@ impl Consumers {
                 relay.shard.owns_partition(id.partition)
                     && id.offset > relay.start.floor(id.partition)
             };
-            // The sent log counts only once the cursor has left the minute. Until then, even a logged row is read again
-            // after a crash.
+            // The sent log counts only once the cursor has left the minute. Until then, even a
+            // logged row is read again after a crash.
             if relay.cursor.minute <= chunk.minute {
                 relay.unread += count(&must_deliver);
             } else {
@@ -143,7 +146,8 @@ impl Consumers {
                     relay.sent.unrecorded_in_chunk(&self.topic, chunk, must_deliver).await?.len()
                         as u64;
             }
-            // A sweep that finds a late row also resends the later rows of its key, so those must still exist.
+            // A sweep that finds a late row also resends the later rows of its key, so those must
+            // still exist.
             if relay.swept.minute <= chunk.minute {
                 relay.unswept += count(&must_deliver);
             }
@@ -163,7 +167,8 @@ impl Consumers {
         Ok(())
     }
 
-    /// Describes the first consumer that needs any of the counted rows. Returns `None` if they can all be deleted.
+    /// Describes the first consumer that needs any of the counted rows. Returns `None` if they can
+    /// all be deleted.
     pub(super) fn first_hold(&self) -> Option<RetentionHold> {
         let hold_if_any = |rows: u64, by: String, fix: String| {
             (rows > 0).then_some(RetentionHold { by, rows, fix })

@@ -3,10 +3,11 @@
 //! There are two ways to find the next minute with rows:
 //!
 //! - A *probe* asks one bucket for a single row. Probing costs a read per minute and partition.
-//! - A listing finds all buckets, and gives an *inventory* of the minutes with rows. It costs a read per existing bucket.
+//! - A listing finds all buckets, and gives an *inventory* of the minutes with rows. It costs a
+//!   read per existing bucket.
 //!
-//! Either can be far cheaper, so over a long period the listing runs in the background while probing continues.
-//! The *stride* is the number of minutes that one step probes.
+//! Either can be far cheaper, so over a long period the listing runs in the background while
+//! probing continues. The *stride* is the number of minutes that one step probes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,30 +33,35 @@ const MAX_PROBES_PER_STEP: usize = 512;
 const PROBES_TO_START_LISTING: u64 = 10_000;
 /// If the period would need more probes than this, probing pauses until the listing is complete.
 const MAX_PROBES_WITHOUT_LISTING: u64 = 1_000_000;
-/// How long one step waits for the listing. It is short, because other topics are read between the steps.
+/// How long one step waits for the listing. It is short, because other topics are read between the
+/// steps.
 const LISTING_WAIT_PER_STEP: Duration = Duration::from_millis(20);
 /// The stride is divided by this when a probe is aborted or times out.
 const STRIDE_SHRINK_FACTOR: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Skipper {
-    /// How many minutes the next step probes. It doubles while they are empty. At zero, the scan reads instead of skipping.
+    /// How many minutes the next step probes. It doubles while they are empty. At zero, the scan
+    /// reads instead of skipping.
     pub(super) stride: usize,
-    /// A cached inventory is used only if its listing began at this time or later. `None` accepts any.
+    /// A cached inventory is used only if its listing began at this time or later. `None` accepts
+    /// any.
     pub(super) listed_since: Option<Instant>,
     inventory: Option<Arc<Inventory>>,
     /// The background task of the listing, while one is running.
     listing: JoinSet<Result<Arc<Inventory>, Failure>>,
-    /// Decides whether a failed probe is worth repeating with fewer minutes, or indicates an outage.
+    /// Decides whether a failed probe is worth repeating with fewer minutes, or indicates an
+    /// outage.
     splitter: ReadSplitter,
 }
 
 impl Skipper {
-    /// Probes the first minutes of `period`, which must not be an empty range, and returns the minute at which the scan
-    /// continues. No earlier minute of the period has rows.
+    /// Probes the first minutes of `period`, which must not be an empty range, and returns the
+    /// minute at which the scan continues. No earlier minute of the period has rows.
     ///
     /// `partitions` pairs each partition number with the offset up to which its rows are ignored.
-    /// `reader` is the scan's reader, which supplies the table, the topic and the consistency level.
+    /// `reader` is the scan's reader, which supplies the table, the topic and the consistency
+    /// level.
     pub(super) async fn step(
         &mut self,
         reader: &MergeReader,
@@ -76,7 +82,8 @@ impl Skipper {
         let mut queries = Vec::new();
         let row_limit = 1;
         for minute in minutes {
-            // There is one range of offsets for each bucket that can hold rows of the minute. In a pool, it extends to `end`.
+            // There is one range of offsets for each bucket that can hold rows of the minute. In a
+            // pool, it extends to `end`.
             for range in bucket_ranges(outbox, partitions, minute, end) {
                 queries.push(outbox.select(
                     Projection::Offsets,
@@ -90,8 +97,8 @@ impl Skipper {
         }
         let results = match outbox.client.run_all(&outbox.name, &queries, reader.consistency).await
         {
-            // Retry with fewer minutes. Once the stride is zero, the scan stops skipping and reads the minute itself, in smaller
-            // ranges of offsets if necessary.
+            // Retry with fewer minutes. Once the stride is zero, the scan stops skipping and reads
+            // the minute itself, in smaller ranges of offsets if necessary.
             Err(failure) if self.splitter.may_split(&failure) => {
                 self.stride /= STRIDE_SHRINK_FACTOR;
                 return Ok(probed_minutes.first().copied().unwrap_or(period.start));
@@ -103,7 +110,8 @@ impl Skipper {
             probed_minutes.into_iter().zip(results).filter_map(|(minute, result)| {
                 let row = result.rows.first()?;
                 // The offset is the first column that `Projection::Offsets` selects.
-                // A probe of a pool spans several minutes, so take the minute from the row's time-based UUID.
+                // A probe of a pool spans several minutes, so take the minute from the row's
+                // time-based UUID.
                 if is_pool && let Some(offset) = row.offset(0) {
                     return Some(minute_of(offset.time()));
                 }
@@ -116,7 +124,8 @@ impl Skipper {
         Ok(first_with_rows.unwrap_or(end))
     }
 
-    /// Returns the minutes to probe next, and the minute at which to continue if they are all empty.
+    /// Returns the minutes to probe next, and the minute at which to continue if they are all
+    /// empty.
     async fn candidates(
         &mut self,
         reader: &MergeReader,
@@ -128,7 +137,8 @@ impl Skipper {
         let probes = end.abs_diff(period.start).saturating_mul(partition_count as u64);
         self.stride = self.stride.min(max_stride);
 
-        // Adopt the inventory that all scans share, unless it is too old or a listing holds its lock.
+        // Adopt the inventory that all scans share, unless it is too old or a listing holds its
+        // lock.
         if self.inventory.is_none()
             && let Ok(cache) = reader.outbox.inventory.try_lock()
             && let Some(cached) = cache.as_ref()
@@ -136,7 +146,8 @@ impl Skipper {
         {
             self.inventory = Some(Arc::clone(cached));
         }
-        // A listing is worthwhile only if the period is long, and so many minutes were empty that the stride has reached its maximum.
+        // A listing is worthwhile only if the period is long, and so many minutes were empty that
+        // the stride has reached its maximum.
         if self.inventory.is_none() && probes > PROBES_TO_START_LISTING && self.stride == max_stride
         {
             match self.poll_listing(reader).await {
@@ -164,7 +175,8 @@ impl Skipper {
         Ok((minutes, next))
     }
 
-    /// Starts a listing unless one is running, and waits briefly for it. Returns `None` if it has not finished.
+    /// Starts a listing unless one is running, and waits briefly for it. Returns `None` if it has
+    /// not finished.
     async fn poll_listing(
         &mut self,
         reader: &MergeReader,

@@ -24,15 +24,16 @@ pub(super) struct Feed {
     pub(super) window: Window,
     pub(super) batches: mpsc::Sender<Batch>,
     pub(super) ledger: SharedLedger,
-    /// The progress to store once every page sent so far is settled. Its `position` is the next page number.
+    /// The progress to store once every page sent so far is settled. Its `position` is the next
+    /// page number.
     pub(super) progress: Progress,
     /// The rows of skipped events and dead letters.
     pub(super) abandoned: AbandonedRows,
 }
 
 impl Feed {
-    /// Sends rows to the relay, and returns how many it sent. Each row comes with the encoded headers to add to its event,
-    /// if any. Skipped events and dead letters are omitted.
+    /// Sends rows to the relay, and returns how many it sent. Each row comes with the encoded
+    /// headers to add to its event, if any. Skipped events and dead letters are omitted.
     pub(super) async fn send(&mut self, topic: &str, mut rows: Vec<(&Row, Option<&[u8]>)>) -> u64 {
         rows.retain(|(row, _)| !self.is_abandoned(topic, row));
         let mut rest = &rows[..];
@@ -45,17 +46,20 @@ impl Feed {
 
     /// Returns whether the row's event was skipped or is a dead letter.
     pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
-        // A scan transforms each UUID so that offsets compare in the order of Cassandra's column. `abandoned` holds the original UUIDs,
-        // and `convert`, which is its own inverse, restores the original.
+        // A scan transforms each UUID so that offsets compare in the order of Cassandra's column.
+        // `abandoned` holds the original UUIDs, and `convert`, which is its own inverse,
+        // restores the original.
         let offset = self.outbox.offset_order.convert(row.id.offset);
         self.abandoned.contains(topic, RowId { offset, ..row.id })
     }
 
-    /// Sends a page of the leading `rows`, until they fill a quarter of the window. Returns how many rows it sent.
+    /// Sends a page of the leading `rows`, until they fill a quarter of the window. Returns how
+    /// many rows it sent.
     async fn send_page(&mut self, topic: &str, rows: &[(&Row, Option<&[u8]>)]) -> usize {
         let commit_lsn = Lsn::new(self.progress.position);
-        // The core takes an event's time from the preceding `Begin`, and each row has its own time. So each row becomes two changes, a
-        // `Begin` and an `Event`, and one `Commit` ends the page. Cassandra has no transaction IDs, so `xid` is 0.
+        // The core takes an event's time from the preceding `Begin`, and each row has its own time.
+        // So each row becomes two changes, a `Begin` and an `Event`, and one `Commit` ends
+        // the page. Cassandra has no transaction IDs, so `xid` is 0.
         let mut changes = Vec::with_capacity(2 * rows.len() + 1);
         let mut bytes = 0;
         for (ordinal, (row, headers)) in (0..).zip(rows) {
@@ -86,16 +90,17 @@ impl Feed {
                 None => self.window.wait_for_room(bytes).await,
             }
         };
-        // A closed channel means that the session is ending, and will cancel this task. Wait for that instead of returning, because the
-        // caller would take the rows as sent.
+        // A closed channel means that the session is ending, and will cancel this task. Wait for
+        // that instead of returning, because the caller would take the rows as sent.
         if self.batches.send(Batch { changes, share: reservation }).await.is_err() {
             std::future::pending::<()>().await;
         }
         count
     }
 
-    /// Queues the current progress and the row IDs in `sent`, to be stored once all pages so far are settled. The stored IDs tell sweeps
-    /// and retention that those rows are processed. `has_late` says whether `sent` includes rows that a sweep has found behind the cursor.
+    /// Queues the current progress and the row IDs in `sent`, to be stored once all pages so far
+    /// are settled. The stored IDs tell sweeps and retention that those rows are processed.
+    /// `has_late` says whether `sent` includes rows that a sweep has found behind the cursor.
     pub(super) fn queue_progress(&self, sent: SentRows, has_late: bool) {
         self.ledger.lock().push(LedgerEntry {
             progress: self.progress.clone(),

@@ -1,8 +1,10 @@
 //! Writes a Cassandra session's checkpoints on a timer.
 //!
-//! A checkpoint takes the settled entries from the ledger. It records their rows in the sent log, and then stores the progress, which also renews this instance's lease.
+//! A checkpoint takes the settled entries from the ledger. It records their rows in the sent log,
+//! and then stores the progress, which also renews this instance's lease.
 //!
-//! That order matters. A row behind the stored cursor that is not in the sent log counts as late, and would be sent again.
+//! That order matters. A row behind the stored cursor that is not in the sent log counts as late,
+//! and would be sent again.
 //!
 //! All pages below `Progress::position` are settled.
 
@@ -60,29 +62,35 @@ impl Keeper {
             let next = Instant::now() + self.checkpoint_interval;
             match self.checkpoint().await {
                 Err(failure) if !is_retriable(&failure) => return failure,
-                // Count the consecutive failures, so that they are logged if they recur. A success resets the count.
+                // Count the consecutive failures, so that they are logged if they recur. A success
+                // resets the count.
                 result => self.ledger.lock().write_failures.record_attempt(result.err()),
             }
             sleep_until(next).await;
         }
     }
 
-    /// Stores everything that the relay has confirmed. This is safe to cancel, because the next call writes what remains.
+    /// Stores everything that the relay has confirmed. This is safe to cancel, because the next
+    /// call writes what remains.
     pub(super) async fn checkpoint(&mut self) -> Result<(), Failure> {
         let confirmed = *self.confirmed.borrow();
         // Move the ledger's entries up to `confirmed` into `self.settled`.
         self.ledger.lock().take_settled(confirmed, &mut self.settled);
         if self.settled.has_late_rows {
-            // Before late rows enter the sent log, store the new page number, without moving the cursors.
+            // Before late rows enter the sent log, store the new page number, without moving the
+            // cursors.
             //
-            // A new session deletes the parked events of the stored page and all later ones, because it expects to read their rows again.
-            // A late row is read again only by a sweep, however, and a sweep ignores the rows in the sent log. A crash after writing the
-            // sent log, with the old page number still stored, would therefore lose a late row whose event was parked.
+            // A new session deletes the parked events of the stored page and all later ones,
+            // because it expects to read their rows again. A late row is read again
+            // only by a sweep, however, and a sweep ignores the rows in the sent log. A crash after
+            // writing the sent log, with the old page number still stored, would
+            // therefore lose a late row whose event was parked.
             let stored = self.ledger.lock().stored_progress.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }
 
-        // `write` removes each row from `settled.sent` once it is recorded. Even a failed write may have recorded some rows.
+        // `write` removes each row from `settled.sent` once it is recorded. Even a failed write may
+        // have recorded some rows.
         let rows_before = self.settled.sent.count();
         let result = self.sent_log.write(&mut self.settled.sent).await;
         let recorded_rows = rows_before - self.settled.sent.count();

@@ -1,8 +1,8 @@
 //! Holds back each change of a Cassandra session's progress until the pages before it are settled.
 //!
-//! The reader queues the progress that results from each page here, and the keeper takes the settled entries. The `position` of a
-//! `Progress` is the number of the first page that it does not cover. The reader and the keeper also report their
-//! health here.
+//! The reader queues the progress that results from each page here, and the keeper takes the
+//! settled entries. The `position` of a `Progress` is the number of the first page that it does not
+//! cover. The reader and the keeper also report their health here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ pub(super) struct Ledger {
     pub(super) has_unrecorded_late_rows: bool,
     /// The progress that was last written to Cassandra.
     pub(super) stored_progress: Progress,
-    /// When the last successful renewal of the lease began. The lease makes this instance the owner of its shard.
+    /// When the last successful renewal of the lease began. The lease makes this instance the
+    /// owner of its shard.
     pub(super) lease_renewed_at: Instant,
     pub(super) read_failures: FailureStreak,
     pub(super) write_failures: FailureStreak,
@@ -71,7 +72,8 @@ impl Ledger {
         }))
     }
 
-    /// Queues an entry. It is merged into the last one if both wait for the same page, or if the queue is full.
+    /// Queues an entry. It is merged into the last one if both wait for the same page, or if the
+    /// queue is full.
     pub(super) fn push(&mut self, entry: LedgerEntry) {
         self.unrecorded_rows += entry.sent.count();
         if entry.has_late_rows {
@@ -98,10 +100,12 @@ impl Ledger {
     }
 
     pub(super) fn health(&self) -> Health {
-        // A write failure takes precedence. Reading pauses while the lease cannot be renewed, so the last read failure may be outdated.
+        // A write failure takes precedence. Reading pauses while the lease cannot be renewed, so
+        // the last read failure may be outdated.
         let stall = self.write_failures.recurring().or(self.read_failures.recurring()).cloned();
         Health {
-            // Cassandra has no log position to report, so the start of the next page stands for the end of the stream.
+            // Cassandra has no log position to report, so the start of the next page stands for the
+            // end of the stream.
             server_position: Position::new(self.next_page, 0),
             stall,
             reader_iterations: self.heartbeats,
@@ -121,7 +125,8 @@ impl LedgerEntry {
 }
 
 impl FailureStreak {
-    /// Records an attempt's failure, or `None` for a success. Logs when failures begin to recur, and when they stop.
+    /// Records an attempt's failure, or `None` for a success. Logs when failures begin to recur,
+    /// and when they stop.
     pub(super) fn record_attempt(&mut self, failure: Option<Failure>) {
         let was_recurring = self.recurring().is_some();
         self.count = if failure.is_some() { self.count.saturating_add(1) } else { 0 };

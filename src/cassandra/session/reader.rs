@@ -1,10 +1,12 @@
-//! Reads the Cassandra outbox table for a session. Three activities take turns, one chunk of rows at a time:
+//! Reads the Cassandra outbox table for a session. Three activities take turns, one chunk of rows
+//! at a time:
 //!
 //! - The live scans read new rows, and stay the configured `delay` behind the current time.
 //! - A sweep searches for late rows.
 //! - A resend reads delivered rows again.
 //!
-//! Reading pauses when this instance's lease has expired, because another instance may then be sending the same rows.
+//! Reading pauses when this instance's lease has expired, because another instance may then be
+//! sending the same rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,14 +30,17 @@ use crate::relay::backend::OpenContext;
 
 /// How often to check the state table for requested resends and sweeps.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest sleep of an idle reader. It is so short that sweeps and a resend's rate limit need no timers.
+/// The longest sleep of an idle reader. It is so short that sweeps and a resend's rate limit need
+/// no timers.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Reading pauses while this many rows are read but not yet recorded in the sent log. They pile up behind an event that halts the relay, for example.
+/// Reading pauses while this many rows are read but not yet recorded in the sent log. They pile up
+/// behind an event that halts the relay, for example.
 const MAX_UNRECORDED_ROWS: usize = 1_000_000;
 
 pub(super) struct Reader {
-    /// Sends rows to the relay, and queues the resulting progress in its `ledger` until they are settled.
+    /// Sends rows to the relay, and queues the resulting progress in its `ledger` until they are
+    /// settled.
     feed: Feed,
     /// The relay's partition of the state table, in which commands store their requests.
     relay_state: StatePartition,
@@ -48,7 +53,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Creates a reader for the topics in `starts`, which says where the consumer group began to read each of them.
+    /// Creates a reader for the topics in `starts`, which says where the consumer group began to
+    /// read each of them.
     pub(super) fn new(
         feed: Feed,
         context: OpenContext<'_>,
@@ -59,7 +65,8 @@ impl Reader {
     ) -> Self {
         let poll_interval = feed.outbox.config.poll_interval;
         let live_scan = |(topic, start): (&String, &TopicStart)| {
-            // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
+            // A partition's floor is the offset up to which its rows were consumed or skipped
+            // before the group began.
             let partitions = start.partition_floors(feed.outbox.own_partitions());
             let mut scan =
                 Scan::new(&feed.outbox, topic, partitions, Projection::Rows, feed.cursor(topic));
@@ -110,7 +117,8 @@ impl Reader {
             && ledger.unrecorded_rows < MAX_UNRECORDED_ROWS
     }
 
-    /// Gives each activity one turn. Returns whether more work is ready, so that the caller should not sleep.
+    /// Gives each activity one turn. Returns whether more work is ready, so that the caller should
+    /// not sleep.
     async fn run_round(&mut self) -> Result<bool, Failure> {
         let is_behind = self.read_live().await?;
         if Instant::now() >= self.next_request_poll_at {
@@ -122,7 +130,8 @@ impl Reader {
         Ok(is_behind || has_swept || has_resent)
     }
 
-    /// Sends the next chunk of each topic that is due. Returns whether any of them has yet to catch up.
+    /// Sends the next chunk of each topic that is due. Returns whether any of them has yet to catch
+    /// up.
     async fn read_live(&mut self) -> Result<bool, Failure> {
         let feed = &mut self.feed;
         let mut is_behind = false;
@@ -148,8 +157,9 @@ impl Reader {
         Ok(is_behind)
     }
 
-    /// Passes the stored resend request to the resender, and schedules the sweeps that retention has newly requested. Retention
-    /// asks for a period of a topic to be swept again when it finds rows there that the sent log lacks.
+    /// Passes the stored resend request to the resender, and schedules the sweeps that retention
+    /// has newly requested. Retention asks for a period of a topic to be swept again when it
+    /// finds rows there that the sent log lacks.
     async fn read_requests(&mut self) -> Result<(), Failure> {
         self.resender.set_request(
             ResendRequest::read_unfinished(&self.relay_state, &self.feed.progress).await?,
@@ -165,16 +175,19 @@ impl Reader {
                 .get(&name)
                 .map(|it| it.cursor)
                 .unwrap_or_default();
-            // A running sweep writes its progress when it ends, which would overwrite the requested period. So while the topic is being
-            // swept, the request is left for a later poll.
+            // A running sweep writes its progress when it ends, which would overwrite the requested
+            // period. So while the topic is being swept, the request is left for a
+            // later poll.
             if !self.sweeper.is_busy_with(&name) {
                 self.feed.update_topic_progress(&name, |topic| {
-                    // A request stays stored and is identified by its time. `requested_at` is the time of the last one accepted.
+                    // A request stays stored and is identified by its time. `requested_at` is the
+                    // time of the last one accepted.
                     let is_new_request = topic.requested_at != request.asked_at;
                     if is_new_request {
                         topic.requested_at = request.asked_at;
-                        // End the sweep at the stored cursor. A later row may be missing from the sent log only because it is still in
-                        // flight, and the sweep would mistake it for a late row.
+                        // End the sweep at the stored cursor. A later row may be missing from the
+                        // sent log only because it is still in flight, and
+                        // the sweep would mistake it for a late row.
                         topic.sweep_again(request.from, request.to.min(stored_cursor));
                     }
                 });

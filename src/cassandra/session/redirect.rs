@@ -1,8 +1,11 @@
-//! Delivers the pages of a Cassandra resend whose operator has chosen another destination, such as with `--to-topic`.
+//! Delivers the pages of a Cassandra resend whose operator has chosen another destination, such as
+//! with `--to-topic`.
 //!
-//! The session's resender passes in one *page*, or batch of events, at a time. The events go to the core in messages called *orders*.
-//! They bypass the source's stream, where a rejected event would be parked and hold back the live events of its key. This module
-//! therefore retries them itself, in order per key. Each *attempt* submits the page's remaining events, and gets a result for each:
+//! The session's resender passes in one *page*, or batch of events, at a time. The events go to the
+//! core in messages called *orders*. They bypass the source's stream, where a rejected event would
+//! be parked and hold back the live events of its key. This module therefore retries them itself,
+//! in order per key. Each *attempt* submits the page's remaining events, and gets a result for
+//! each:
 //!
 //! | Result | What happens to the event |
 //! |---|---|
@@ -11,8 +14,9 @@
 //! | `Failed` | It is submitted again, until it runs out of retries |
 //! | `Withheld` | It is submitted again. It has not failed itself, but had to wait, for example behind a failed event of its key |
 //!
-//! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged. It is *omitted* if its
-//! remaining events are not sent. `ResendProgress::stopped` counts the keys that this leaves incomplete.
+//! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged.
+//! It is *omitted* if its remaining events are not sent. `ResendProgress::stopped` counts the keys
+//! that this leaves incomplete.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -35,22 +39,27 @@ use crate::routing::Router;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The stored progress lists at most this many omitted keys, and as many rejected keys.
 const MAX_STORED_KEYS: usize = 1000;
-/// The limit on the set of begun keys. Beyond it, the set is discarded and every key counts as begun.
+/// The limit on the set of begun keys. Beyond it, the set is discarded and every key counts as
+/// begun.
 const MAX_BEGUN_KEYS: usize = 500_000;
 
 pub(super) struct Redirect {
     router: Router,
     orders: mpsc::Sender<ResendOrder>,
-    /// The last number that was assigned to a submitted event. The core reports each outcome under that number.
+    /// The last number that was assigned to a submitted event. The core reports each outcome under
+    /// that number.
     last_ticket: ResendTicket,
-    /// The state of the current request's keys, or `None` until this session submits a page of that request.
+    /// The state of the current request's keys, or `None` until this session submits a page of
+    /// that request.
     pub(super) keys: Option<RedirectedKeys>,
 }
 
 pub(super) struct RedirectedKeys {
-    /// The omitted keys. The value is `true` if an event of the key kept failing, and `false` if it has parked events.
+    /// The omitted keys. The value is `true` if an event of the key kept failing, and `false` if
+    /// it has parked events.
     omitted: BTreeMap<u64, bool>,
-    /// The begun keys, or `None` if they are unknown, as after a restart. Every key then counts as begun.
+    /// The begun keys, or `None` if they are unknown, as after a restart. Every key then counts as
+    /// begun.
     begun: Option<HashSet<u64>>,
 }
 
@@ -105,8 +114,9 @@ impl Redirect {
         }
     }
 
-    /// Submits the page if an attempt is due, and collects the reports that have arrived, without waiting for a broker.
-    /// Returns whether the page is finished. After an error, a later call retries the remaining events.
+    /// Submits the page if an attempt is due, and collects the reports that have arrived, without
+    /// waiting for a broker. Returns whether the page is finished. After an error, a later call
+    /// retries the remaining events.
     pub(super) async fn advance(
         &mut self,
         request: &ResendRequest,
@@ -139,16 +149,19 @@ impl Redirect {
         Ok(page.events.is_empty())
     }
 
-    /// Starts an attempt by handing the page's events to the core, except those whose key has parked events.
+    /// Starts an attempt by handing the page's events to the core, except those whose key has
+    /// parked events.
     async fn submit(
         &mut self,
         request: &ResendRequest,
         page: &mut RedirectedPage,
     ) -> Result<(), Failure> {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
-        // A resent event must not overtake a parked event of its key. So first send a `Watch` order for the page's keys: the core replies
-        // with those that have parked events, and from then on sends its results to `reports`. The order's list `incomplete` subscribes to
-        // reports about newly delivered events of the listed keys. This module needs no such reports, so the list is empty.
+        // A resent event must not overtake a parked event of its key. So first send a `Watch` order
+        // for the page's keys: the core replies with those that have parked events, and
+        // from then on sends its results to `reports`. The order's list `incomplete` subscribes to
+        // reports about newly delivered events of the listed keys. This module needs no such
+        // reports, so the list is empty.
         let (reply, watched) = oneshot::channel();
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
@@ -165,7 +178,8 @@ impl Redirect {
             let has_failed = false;
             keys.omit(key, has_failed, progress);
         }
-        // Drop the events of keys with parked events. Those of keys that kept failing stay, so that each is counted as not sent.
+        // Drop the events of keys with parked events. Those of keys that kept failing stay, so that
+        // each is counted as not sent.
         let has_parked_key = |event: &RedirectedEvent| {
             let omission = event.key.and_then(|key| keys.omitted.get(&key));
             omission.is_some_and(|&has_failed| !has_failed)
@@ -184,10 +198,12 @@ impl Redirect {
         });
         let order = ResendPage {
             requested_at: request.asked_at.to_string(),
-            // `extension` has the request's additional options, such as the destination that the operator has chosen.
+            // `extension` has the request's additional options, such as the destination that the
+            // operator has chosen.
             redirect_to: request.extension.to.clone(),
             events: events.collect(),
-            // End the watch on these keys, which was only needed to learn which of them have parked events.
+            // End the watch on these keys, which was only needed to learn which of them have parked
+            // events.
             finished: ordering_keys,
             ..ResendPage::default()
         };
@@ -197,15 +213,17 @@ impl Redirect {
 }
 
 impl RedirectedKeys {
-    /// Counts the results of a finished attempt, and leaves in `page` the events to submit again. For each key, these start
-    /// at its first event that needs a retry. Returns the last failure that calls for a retry, if there is one.
+    /// Counts the results of a finished attempt, and leaves in `page` the events to submit again.
+    /// For each key, these start at its first event that needs a retry. Returns the last
+    /// failure that calls for a retry, if there is one.
     fn apply_results(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
         let results = std::mem::take(&mut page.results);
         let progress = &mut page.progress;
         let now = Instant::now();
         let failed_count =
             results.values().filter(|it| matches!(it, ResendResult::Failed(_))).count();
-        // The later events of these keys stay in the page whatever their own result, to keep the key in order.
+        // The later events of these keys stay in the page whatever their own result, to keep the
+        // key in order.
         let mut blocked_keys = HashSet::new();
         let mut failure = None;
 
@@ -233,7 +251,8 @@ impl RedirectedKeys {
                 }
                 ResendResult::Failed(attempt) => {
                     let attempts = event.attempts.get_or_insert(Attempts::new(now));
-                    // If many of the page's events fail together, that suggests an outage, which does not use up this event's retries.
+                    // If many of the page's events fail together, that suggests an outage, which
+                    // does not use up this event's retries.
                     let is_out_of_retries =
                         attempts.record(&attempt, failed_count, page.initial_event_count, now);
                     if is_out_of_retries {
@@ -270,8 +289,8 @@ impl RedirectedKeys {
         }
     }
 
-    /// Adds a begun key to `rejected_keys`, the keys whose latest event was rejected. Such a key ends up incomplete, unless one of its
-    /// later events is acknowledged.
+    /// Adds a begun key to `rejected_keys`, the keys whose latest event was rejected. Such a key
+    /// ends up incomplete, unless one of its later events is acknowledged.
     fn on_rejected(&self, key: u64, progress: &mut ResendProgress) {
         if self.has_begun(key) && !self.omitted.contains_key(&key) {
             if progress.rejected_keys.len() < MAX_STORED_KEYS {
@@ -283,15 +302,16 @@ impl RedirectedKeys {
         }
     }
 
-    /// Stops sending a key's events. With `has_failed`, one of them kept failing. Otherwise the key has parked events.
+    /// Stops sending a key's events. With `has_failed`, one of them kept failing. Otherwise the key
+    /// has parked events.
     fn omit(&mut self, key: u64, has_failed: bool, progress: &mut ResendProgress) {
         if self.omitted.contains_key(&key) {
             return;
         }
 
         progress.rejected_keys.remove(&key);
-        // Count the key as incomplete. The exception is a key that is omitted for its parked events before any event was resent, because
-        // the resend has then not touched it.
+        // Count the key as incomplete. The exception is a key that is omitted for its parked events
+        // before any event was resent, because the resend has then not touched it.
         if has_failed || self.has_begun(key) {
             progress.stopped += 1;
         }
@@ -308,7 +328,8 @@ impl RedirectedKeys {
 }
 
 impl RedirectedEvent {
-    /// Counts and logs this event as not sent. The progress keeps the first few reasons for the operator.
+    /// Counts and logs this event as not sent. The progress keeps the first few reasons for the
+    /// operator.
     fn count_not_sent(&self, reason: &Failure, progress: &mut ResendProgress) {
         progress.not_sent += 1;
         let id = String::from_utf8_lossy(self.event.text(Role::Id).unwrap_or_default());

@@ -1,11 +1,14 @@
-//! Carries out an operator's resend from Cassandra, in steps that the session's reader runs between its reads of new rows.
+//! Carries out an operator's resend from Cassandra, in steps that the session's reader runs between
+//! its reads of new rows.
 //!
 //! It scans one topic at a time with a second cursor, until that reaches the live cursor. The
-//! selected rows join the relay's stream through the [`Feed`], or go to another destination through the [`Redirect`].
+//! selected rows join the relay's stream through the [`Feed`], or go to another destination through
+//! the [`Redirect`].
 //!
-//! A key is *started* when the request first selects one of its rows. Its later rows are then resent too, even if the resend is canceled,
-//! so that consumers get the key's newest event last. The started keys are kept only in memory. After a restart, the scan therefore
-//! repeats from the request's start, without sending, to find them again.
+//! A key is *started* when the request first selects one of its rows. Its later rows are then
+//! resent too, even if the resend is canceled, so that consumers get the key's newest event last.
+//! The started keys are kept only in memory. After a restart, the scan therefore repeats from the
+//! request's start, without sending, to find them again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,9 +37,11 @@ pub(super) struct Resender {
     current_scan: Option<(Scan, Selection)>,
     /// When the rate limit permits the next page, or `None` if there is no need to wait.
     resume_at: Option<Instant>,
-    /// Submits the rows of a resend to another destination to the core, and tracks the outcome for each of their keys.
+    /// Submits the rows of a resend to another destination to the core, and tracks the outcome for
+    /// each of their keys.
     redirect: Redirect,
-    /// The page that is being delivered to another destination. No more rows are read until it is finished.
+    /// The page that is being delivered to another destination. No more rows are read until it is
+    /// finished.
     in_flight: Option<RedirectedPage>,
 }
 
@@ -45,7 +50,8 @@ impl Resender {
         Self { request: None, current_scan: None, resume_at: None, redirect, in_flight: None }
     }
 
-    /// Adopts the stored request. The work in progress is discarded unless the request's time and topics are unchanged.
+    /// Adopts the stored request. The work in progress is discarded unless the request's time and
+    /// topics are unchanged.
     pub(super) fn set_request(&mut self, request: Option<ResendRequest>) {
         let continues = self
             .request
@@ -62,8 +68,9 @@ impl Resender {
         self.request = request.map(Arc::new);
     }
 
-    /// Sends the next chunk of rows if possible, and advances the page in flight. Returns `true` if the next step can
-    /// follow immediately, and `false` if the resender is idle or has to wait.
+    /// Sends the next chunk of rows if possible, and advances the page in flight. Returns `true` if
+    /// the next step can follow immediately, and `false` if the resender is idle or has to
+    /// wait.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
         let Some(request) = self.request.clone().filter(|it| it.is_unfinished(&feed.progress))
         else {
@@ -93,10 +100,12 @@ impl Resender {
         Ok(self.in_flight.is_none())
     }
 
-    /// Sends the next chunk of rows, or prepares it as a redirected page. Ends the resend if no topic remains.
+    /// Sends the next chunk of rows, or prepares it as a redirected page. Ends the resend if no
+    /// topic remains.
     async fn send_next(&mut self, request: &ResendRequest, feed: &mut Feed) -> Result<(), Failure> {
         let mut state = current_progress(request, feed);
-        // The keys of `request.from` are the requested topics. Continue the current one, or else start the next.
+        // The keys of `request.from` are the requested topics. Continue the current one, or else
+        // start the next.
         let is_next = |topic: &&String| match &state.current {
             Some((current, _)) => *topic == current,
             None => {
@@ -152,7 +161,8 @@ impl Resender {
         feed: &Feed,
     ) -> Result<Vec<Row>, Failure> {
         let (scan, selection) = self.current_scan.get_or_insert_with(|| {
-            // `with_late_rows` keeps the scan from skipping a minute that was once found empty, but has received rows since.
+            // `with_late_rows` keeps the scan from skipping a minute that was once found empty, but
+            // has received rows since.
             let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
                 .with_late_rows();
             // A chunk has at most one second's worth of rows.
@@ -164,7 +174,8 @@ impl Resender {
         // This is `None` before the topic's first chunk. After a restart, it is ahead of the scan.
         let sent_up_to = state.current.as_ref().map(|(_, cursor)| *cursor);
         if request.is_canceled && state.canceled_at.is_none() {
-            // `canceled_at` is not a time, but the cursor that the resend had reached. No key is started after that cursor.
+            // `canceled_at` is not a time, but the cursor that the resend had reached. No key is
+            // started after that cursor.
             state.canceled_at = Some(sent_up_to.unwrap_or_default());
         }
 
@@ -185,7 +196,8 @@ impl Resender {
 
         let may_start_key = state.canceled_at.is_none_or(|end| scanned_up_to < end);
         let has_reached_live_cursor = scanned_up_to >= feed.cursor(topic);
-        // The selection is exhausted if no later row can be resent, either on its own or because its key was started.
+        // The selection is exhausted if no later row can be resent, either on its own or because
+        // its key was started.
         if has_reached_live_cursor || selection.is_exhausted(request, scanned_up_to, may_start_key)
         {
             state.done.push(topic.to_owned());
@@ -196,13 +208,14 @@ impl Resender {
     }
 }
 
-/// Returns the progress of `request`, which is empty for a new one, with any reason for waiting cleared.
+/// Returns the progress of `request`, which is empty for a new one, with any reason for waiting
+/// cleared.
 fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
-        // An older relay ignores `request.extension`, which has options such as a redirect. This flag tells the `resend` command that
-        // the running relay has understood them.
+        // An older relay ignores `request.extension`, which has options such as a redirect. This
+        // flag tells the `resend` command that the running relay has understood them.
         is_extended: request.is_extended(),
         waits: None,
         ..known.unwrap_or_default()
@@ -212,7 +225,8 @@ fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
 /// Queues `progress`, to be stored once the rows that were sent so far are settled.
 fn queue_resend_progress(feed: &mut Feed, progress: ResendProgress) {
     feed.progress.resend = Some(progress);
-    // Only the progress changes: a resend adds nothing to `pgoutbox_sent`, the table that lists the delivered rows.
+    // Only the progress changes: a resend adds nothing to `pgoutbox_sent`, the table that lists the
+    // delivered rows.
     let has_late_rows = false;
     feed.queue_progress(SentRows::default(), has_late_rows);
 }

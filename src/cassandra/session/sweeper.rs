@@ -1,17 +1,24 @@
 //! Finds and sends the late rows of a Cassandra topic.
 //!
-//! A sweep searches a period, from its `done` cursor to its `target`, for rows that are missing from the sent log. The setting `sweeps` lists *ages*: how long after a period was read it is searched again. Each topic has one sweep
-//! per age, and an extra, unscheduled one, which retention can request.
+//! A sweep searches a period, from its `done` cursor to its `target`, for rows that are missing
+//! from the sent log. The setting `sweeps` lists *ages*: how long after a period was read it is
+//! searched again. Each topic has one sweep per age, and an extra, unscheduled one, which retention
+//! can request.
 //!
-//! A *pass* is one run of a sweep. The session's reader drives one pass at a time, in steps that each read one chunk of rows:
+//! A *pass* is one run of a sweep. The session's reader drives one pass at a time, in steps that
+//! each read one chunk of rows:
 //!
-//! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
-//! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
-//!    their keys up to the live cursor, so that each key ends on its newest event.
-//! 3. Only then does it add the late rows to the sent log. After an earlier crash, the next pass finds them again and repeats step 2.
+//! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent
+//!    log.
+//! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and
+//!    repeats the later rows of their keys up to the live cursor, so that each key ends on its
+//!    newest event.
+//! 3. Only then does it add the late rows to the sent log. After an earlier crash, the next pass
+//!    finds them again and repeats step 2.
 //!
-//! The [`Feed`] passes rows on to the relay, and holds each topic's current progress. `queue_progress` puts that progress, and
-//! any rows for the sent log, into the feed's ledger. They wait there until all rows passed on so far are settled, and are then stored.
+//! The [`Feed`] passes rows on to the relay, and holds each topic's current progress.
+//! `queue_progress` puts that progress, and any rows for the sent log, into the feed's ledger. They
+//! wait there until all rows passed on so far are settled, and are then stored.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -32,10 +39,11 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const LATE_HEADER: &str = "pgoutbox-late";
-/// This header carries the time of the sweep. It changes the ID by which a receiver detects duplicates, so that the receiver does not
-/// discard an event that is repeated on purpose.
+/// This header carries the time of the sweep. It changes the ID by which a receiver detects
+/// duplicates, so that the receiver does not discard an event that is repeated on purpose.
 const SWEEP_HEADER: &str = "pgoutbox-sweep";
-/// After this many late rows, a pass stops searching and leaves the rest of its period to the next pass.
+/// After this many late rows, a pass stops searching and leaves the rest of its period to the next
+/// pass.
 const MAX_LATE_ROWS_PER_PASS: usize = 200_000;
 
 pub(super) struct Sweeper {
@@ -47,7 +55,8 @@ pub(super) struct Sweeper {
 }
 
 struct Pass {
-    /// The index of the sweep among the topic's scheduled sweeps. The index after those means the extra sweep.
+    /// The index of the sweep among the topic's scheduled sweeps. The index after those means the
+    /// extra sweep.
     sweep_index: usize,
     /// Where the search for late rows ends.
     target: Cursor,
@@ -67,7 +76,8 @@ impl Sweeper {
         Self { sent_log, starts, metrics, pass: None }
     }
 
-    /// Handles the next chunk of the current pass, or of a new one. Returns `false` if no pass can run now.
+    /// Handles the next chunk of the current pass, or of a new one. Returns `false` if no pass can
+    /// run now.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
         self.schedule(feed);
         if self.pass.is_none() {
@@ -78,7 +88,8 @@ impl Sweeper {
         let topic = Arc::clone(pass.scan.topic());
         let chunk_start = pass.scan.cursor();
         let projection = pass.scan.reader.projection;
-        // Beyond its target, the pass only repeats the rows of affected keys, and no row counts as late.
+        // Beyond its target, the pass only repeats the rows of affected keys, and no row counts as
+        // late.
         let is_searching = chunk_start < pass.target;
         let scan_end = if is_searching { pass.target } else { feed.cursor(&topic) };
         let chunk = pass.scan.next(scan_end).await?;
@@ -103,7 +114,8 @@ impl Sweeper {
             }
         }
 
-        // The pass ends at its target, unless it must repeat the later rows of some keys up to the live cursor.
+        // The pass ends at its target, unless it must repeat the later rows of some keys up to the
+        // live cursor.
         let end = if pass.affected_keys.is_empty() { pass.target } else { feed.cursor(&topic) };
         if let Some(Pass { sweep_index, target, late, .. }) =
             self.pass.take_if(|pass| pass.scan.cursor() >= end)
@@ -121,16 +133,18 @@ impl Sweeper {
         Ok(true)
     }
 
-    /// Returns whether a pass over the topic is running. A sweep's period must not be extended meanwhile, because the end
-    /// of the pass would overwrite that change.
+    /// Returns whether a pass over the topic is running. A sweep's period must not be extended
+    /// meanwhile, because the end of the pass would overwrite that change.
     pub(super) fn is_busy_with(&self, topic: &str) -> bool {
         self.pass.as_ref().is_some_and(|pass| **pass.scan.topic() == *topic)
     }
 
-    /// Gives each finished sweep its next period, which ends at the stored cursor and is due after the sweep's age.
+    /// Gives each finished sweep its next period, which ends at the stored cursor and is due after
+    /// the sweep's age.
     ///
-    /// The age counts from now rather than from the rows' own times. After an outage, the period is already old when it is read, but
-    /// the application may still be retrying its inserts, which an immediate sweep would miss.
+    /// The age counts from now rather than from the rows' own times. After an outage, the period is
+    /// already old when it is read, but the application may still be retrying its inserts,
+    /// which an immediate sweep would miss.
     fn schedule(&self, feed: &mut Feed) {
         let ledger = feed.ledger.lock();
         for (name, topic) in &mut feed.progress.topics {
@@ -145,8 +159,9 @@ impl Sweeper {
         }
     }
 
-    /// Starts a pass for the most overdue sweep, if any is due. No pass starts until the late rows of the previous one are in
-    /// the sent log, because it would find them again. With the sabotage `SkipSweep`, no pass ever starts, so late rows are lost.
+    /// Starts a pass for the most overdue sweep, if any is due. No pass starts until the late rows
+    /// of the previous one are in the sent log, because it would find them again. With the
+    /// sabotage `SkipSweep`, no pass ever starts, so late rows are lost.
     fn start_due_pass(&self, feed: &Feed) -> Option<Pass> {
         if feed.ledger.lock().has_unrecorded_late_rows || sabotage::active(Fault::SkipSweep) {
             return None;
@@ -165,10 +180,12 @@ impl Sweeper {
         let (topic, start, sweep_index, sweep) =
             due_sweeps.into_iter().min_by_key(|(.., sweep)| sweep.due)?;
 
-        // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
+        // A partition's floor is the offset up to which its rows were consumed or skipped before
+        // the group began.
         let partitions = start.partition_floors(feed.outbox.own_partitions());
-        // An ordinary scan may skip the minutes that had no rows when the table's buckets were last listed. A late row may have arrived
-        // in such a minute since then, so `with_late_rows` keeps this scan from relying on that cached list.
+        // An ordinary scan may skip the minutes that had no rows when the table's buckets were last
+        // listed. A late row may have arrived in such a minute since then, so
+        // `with_late_rows` keeps this scan from relying on that cached list.
         let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
             .with_late_rows();
         Some(Pass {
@@ -186,7 +203,8 @@ impl Pass {
     async fn send(&mut self, feed: &mut Feed, chunk: &Chunk, late: &HashSet<RowId>) {
         let now = Timestamp::now().to_string();
         let late_header = (LATE_HEADER, Some(&b"true"[..]));
-        // The sweep header is only needed if a receiver would otherwise discard the events as duplicates.
+        // The sweep header is only needed if a receiver would otherwise discard the events as
+        // duplicates.
         let sweep_header =
             feed.outbox.config.adds_sweep_header.then_some((SWEEP_HEADER, Some(now.as_bytes())));
         // `pairs::encode` packs header names and values into one byte string.

@@ -1,10 +1,13 @@
-//! Stores what `init` must know to adopt the offsets that a consumer group has committed in the application's lock table.
+//! Stores what `init` must know to adopt the offsets that a consumer group has committed in the
+//! application's lock table.
 //!
 //! When `init` sets up
-//! a group, the new relay (the *successor*) starts from those offsets. The offsets alone are not enough, for two reasons. They do not
-//! name their outbox table. And a relay commits an offset before it has swept that far, so a successor would miss the late rows.
+//! a group, the new relay (the *successor*) starts from those offsets. The offsets alone are not
+//! enough, for two reasons. They do not name their outbox table. And a relay commits an offset
+//! before it has swept that far, so a successor would miss the late rows.
 //!
-//! A *handover* record therefore names the outbox table, and says how far each partition was swept. It is stored in the state table, and is kept when the group is dropped.
+//! A *handover* record therefore names the outbox table, and says how far each partition was swept.
+//! It is stored in the state table, and is kept when the group is dropped.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +43,8 @@ struct Rewind {
 }
 
 impl Handover {
-    /// Returns the record, creating it for the configured outbox table if necessary. Fails if it names another table.
+    /// Returns the record, creating it for the configured outbox table if necessary. Fails if it
+    /// names another table.
     pub async fn claim(
         client: &Client,
         config: &CassandraConfig,
@@ -59,7 +63,8 @@ impl Handover {
                     .fix("set `source.cassandra.group` to another name"));
                 }
                 None => {
-                    // Expecting `None` makes this an insert. If another process was faster, read its record.
+                    // Expecting `None` makes this an insert. If another process was faster, read
+                    // its record.
                     let is_inserted = state.compare_and_set(KIND, &name, None, &new).await?;
                     if is_inserted {
                         return Ok(new);
@@ -69,7 +74,8 @@ impl Handover {
         }
     }
 
-    /// Stores how far the group's relays have swept the topic. Call this before the topic is unregistered.
+    /// Stores how far the group's relays have swept the topic. Call this before the topic is
+    /// unregistered.
     pub async fn record_swept_offsets(
         client: &Client,
         config: &CassandraConfig,
@@ -92,7 +98,8 @@ impl Handover {
             let shard_partitions =
                 (0..config.partitions).filter(|partition| partition % group.shards == shard);
             for (partition, floor) in start.partition_floors(shard_partitions) {
-                // The rows up to `floor` were consumed or skipped before the group began, so no rewind goes below it.
+                // The rows up to `floor` were consumed or skipped before the group began, so no
+                // rewind goes below it.
                 rewinds.insert(partition, Rewind { committed, swept: swept.max(floor) });
             }
         }
@@ -111,10 +118,12 @@ impl Handover {
         }
     }
 
-    /// Returns the offset up to which a partition counts as consumed. `lock_offset` is the partition's offset in the lock table.
+    /// Returns the offset up to which a partition counts as consumed. `lock_offset` is the
+    /// partition's offset in the lock table.
     ///
-    /// An offset beyond anything that the relay committed comes from another consumer, and is returned unchanged. Any other offset may
-    /// be the relay's, so the result goes back to where the relay had swept.
+    /// An offset beyond anything that the relay committed comes from another consumer, and is
+    /// returned unchanged. Any other offset may be the relay's, so the result goes back to
+    /// where the relay had swept.
     pub fn floor(&self, partition: u32, lock_offset: Offset) -> Offset {
         match self.rewinds.get(&partition) {
             Some(rewind) if lock_offset <= rewind.committed => rewind.swept.min(lock_offset),
@@ -123,8 +132,9 @@ impl Handover {
     }
 }
 
-/// Returns the partition of the state table and the row name under which the record is stored. The partition is named after the lock
-/// table, with a leading slash that sets it apart from the partitions that are named after outbox tables.
+/// Returns the partition of the state table and the row name under which the record is stored. The
+/// partition is named after the lock table, with a leading slash that sets it apart from the
+/// partitions that are named after outbox tables.
 fn record_location(
     client: &Client,
     config: &CassandraConfig,

@@ -1,11 +1,13 @@
-//! Implements a relay's lease, the row of `pgoutbox_state` that lets only one instance change the relay's state.
+//! Implements a relay's lease, the row of `pgoutbox_state` that lets only one instance change the
+//! relay's state.
 //!
-//! Each change is one conditional batch that requires the lease's owner and version, and raises the version. Checking the
-//! owner alone would not be enough, because a write that timed out could take effect after later ones. After an uncertain
-//! outcome, the same batch is repeated before any other. A standby takes over once the version stops changing.
+//! Each change is one conditional batch that requires the lease's owner and version, and raises the
+//! version. Checking the owner alone would not be enough, because a write that timed out could take
+//! effect after later ones. After an uncertain outcome, the same batch is repeated before any
+//! other. A standby takes over once the version stops changing.
 //!
-//! Each relay has one partition of `pgoutbox_state`. A row in it is identified by `kind` and `name`, and has its data in the columns `meta`
-//! and `body`.
+//! Each relay has one partition of `pgoutbox_state`. A row in it is identified by `kind` and
+//! `name`, and has its data in the columns `meta` and `body`.
 
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use crate::cassandra::client::{Consistency, Param, Query};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::host;
 
-/// The value of the lease row's `kind` column. Its `name` is empty, and its `meta` has the progress as JSON.
+/// The value of the lease row's `kind` column. Its `name` is empty, and its `meta` has the progress
+/// as JSON.
 const KIND: &str = "lease";
 /// The failure code which means that another process has taken or removed the lease.
 const FENCED: &str = "fenced";
@@ -28,7 +31,8 @@ pub struct LeaseRow {
     /// The process that holds the lease, or `None` before the first start and after a clean stop.
     pub owner: Option<String>,
     pub version: i64,
-    /// How far the relay has read each topic. It also has the holder's lease period, in its field `lease`.
+    /// How far the relay has read each topic. It also has the holder's lease period, in its field
+    /// `lease`.
     pub progress: Progress,
 }
 
@@ -47,8 +51,9 @@ pub struct Lease {
     pending: Option<(Vec<Query>, bool)>,
 }
 
-/// Lets a standby detect that the holder has stopped renewing. It remembers the latest version, and when that was first
-/// seen. The time is from a monotonic clock, because the wall clocks of two hosts could disagree.
+/// Lets a standby detect that the holder has stopped renewing. It remembers the latest version, and
+/// when that was first seen. The time is from a monotonic clock, because the wall clocks of two
+/// hosts could disagree.
 #[derive(Debug, Default)]
 pub struct LeaseExpiry(Option<(i64, Instant)>);
 
@@ -85,7 +90,8 @@ impl LeaseRow {
 }
 
 impl LeaseExpiry {
-    /// Observes a freshly read row. Returns whether it has no owner, or has not changed for a whole lease period.
+    /// Observes a freshly read row. Returns whether it has no owner, or has not changed for a whole
+    /// lease period.
     pub fn is_free(&mut self, row: &LeaseRow) -> bool {
         let unchanged_since = match self.0 {
             Some((version, first_seen_at)) if version == row.version => first_seen_at,
@@ -100,7 +106,8 @@ impl LeaseExpiry {
 }
 
 impl Lease {
-    /// Creates a handle whose first write takes the lease, provided that the stored row still equals `row`.
+    /// Creates a handle whose first write takes the lease, provided that the stored row still
+    /// equals `row`.
     pub fn for_takeover(partition: StatePartition, row: &LeaseRow) -> Self {
         let owner = format!(
             "pid {} on `{}` #{:016x}",
@@ -139,8 +146,9 @@ impl Lease {
     pub async fn destroy(mut self) -> Result<(), Failure> {
         let partition = &self.partition;
         let text = format!("DELETE FROM {} WHERE relay = ?", self.partition.table.cql());
-        // The deletion must depend on the lease's owner and version, so the batch has an update that only serves to carry that condition.
-        // The update leaves no row behind: all statements of a batch have the same timestamp, and a deletion wins such a tie.
+        // The deletion must depend on the lease's owner and version, so the batch has an update
+        // that only serves to carry that condition. The update leaves no row behind: all
+        // statements of a batch have the same timestamp, and a deletion wins such a tie.
         let batch = [
             self.conditional_update("meta = null", Vec::new()),
             Query::new(text, [(*partition.key).into()]),
@@ -157,7 +165,8 @@ impl Lease {
         self.flush().await
     }
 
-    /// Makes `changes` the pending batch. [`Lease::flush`] must have succeeded first, so that no other batch is pending.
+    /// Makes `changes` the pending batch. [`Lease::flush`] must have succeeded first, so that no
+    /// other batch is pending.
     pub fn queue(&mut self, mut changes: Vec<Query>) {
         let values = vec![self.owner().into(), (self.version + 1).into()];
         changes.insert(0, self.conditional_update("owner = ?, version = ?", values));
@@ -165,14 +174,16 @@ impl Lease {
         self.pending = Some((changes, is_sent));
     }
 
-    /// Sends the pending batch. It stays pending unless it has taken effect or certainly never will. This is safe to cancel.
+    /// Sends the pending batch. It stays pending unless it has taken effect or certainly never
+    /// will. This is safe to cancel.
     pub async fn flush(&mut self) -> Result<(), Failure> {
         let Some((batch, is_sent)) = &mut self.pending else { return Ok(()) };
         let was_sent = std::mem::replace(is_sent, true);
         let result = self.partition.client.batch(&self.partition.table, batch).await.inspect_err(
             |failure| {
-                // Only a definite rejection of the first attempt proves that the batch will never take effect. If a later attempt is
-                // rejected, an earlier one that timed out may still be applied.
+                // Only a definite rejection of the first attempt proves that the batch will never
+                // take effect. If a later attempt is rejected, an earlier one that
+                // timed out may still be applied.
                 if !was_sent && failure.class() != FailureClass::Transient {
                     self.pending = None;
                 }
@@ -183,7 +194,8 @@ impl Lease {
         let owner = result.first_row_with_column("owner").and_then(|(row, index)| row.text(index));
         let version =
             result.first_row_with_column("version").and_then(|(row, index)| row.int(index));
-        // If those are the values that this batch sets, an earlier attempt took effect although its response was lost.
+        // If those are the values that this batch sets, an earlier attempt took effect although its
+        // response was lost.
         let was_applied_earlier = owner == self.owner() && version == Some(self.version + 1);
         if !result.is_applied() && !was_applied_earlier {
             return Err(
@@ -202,8 +214,8 @@ impl Lease {
         self.pending.is_some()
     }
 
-    /// Builds the update of the lease row that makes a batch depend on the expected owner and version. `set` is its `SET`
-    /// clause, and `values` are that clause's parameters.
+    /// Builds the update of the lease row that makes a batch depend on the expected owner and
+    /// version. `set` is its `SET` clause, and `values` are that clause's parameters.
     fn conditional_update(&self, set: &str, mut values: Vec<Param>) -> Query {
         let text = format!(
             "UPDATE {} SET {set} WHERE relay = ? AND kind = '{KIND}' AND name = '' IF owner = ? AND version = ?",
@@ -228,8 +240,9 @@ pub fn is_fenced(failure: &Failure) -> bool {
     failure.error_code() == Some(FENCED)
 }
 
-/// Returns how often the holder renews a lease of this duration. It is at least four times per lease period, so that the lease
-/// survives a failed renewal, and at least every second, because each renewal also stores the progress.
+/// Returns how often the holder renews a lease of this duration. It is at least four times per
+/// lease period, so that the lease survives a failed renewal, and at least every second, because
+/// each renewal also stores the progress.
 pub fn renewal_interval(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(1))
 }

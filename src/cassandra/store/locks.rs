@@ -1,11 +1,14 @@
-//! Reads and writes the application's lock table, in which a relay acts as one of its group's consumers.
+//! Reads and writes the application's lock table, in which a relay acts as one of its group's
+//! consumers.
 //!
-//! The table has a row per consumer group, topic and partition, with a committed offset and the lock's expiry time. By
-//! holding the locks, a relay keeps out the consumers that it replaces. By committing its offsets, it lets them resume if
-//! the operator switches back to them. The relay's own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
+//! The table has a row per consumer group, topic and partition, with a committed offset and the
+//! lock's expiry time. By holding the locks, a relay keeps out the consumers that it replaces. By
+//! committing its offsets, it lets them resume if the operator switches back to them. The relay's
+//! own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
 //!
-//! `config.lock_columns` names the columns for the group, topic, partition, offset and expiry, in that order. The relay's
-//! [`Progress`] has a cursor for each topic, up to which it has settled the rows.
+//! `config.lock_columns` names the columns for the group, topic, partition, offset and expiry, in
+//! that order. The relay's [`Progress`] has a cursor for each topic, up to which it has settled the
+//! rows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,8 +33,9 @@ const MAX_OWN_EXPIRY_TIMES: usize = 16;
 pub struct LockTable {
     client: Client,
     config: CassandraConfig,
-    /// How the outbox table sorts its time UUIDs. `order.convert` turns a stored UUID into an [`Offset`] that compares in that order.
-    /// Applying it again restores the stored form, so it serves both reads and writes.
+    /// How the outbox table sorts its time UUIDs. `order.convert` turns a stored UUID into an
+    /// [`Offset`] that compares in that order. Applying it again restores the stored form, so
+    /// it serves both reads and writes.
     order: OffsetOrder,
     pub name: TableName,
     /// The CQL condition for one row: group, topic and partition.
@@ -46,11 +50,13 @@ pub struct Lock {
     pub partition: u32,
     /// The committed offset, if there is one.
     pub offset: Option<Offset>,
-    /// When the lock expires, in milliseconds since 1970. It is `None` if the row or the value is missing.
+    /// When the lock expires, in milliseconds since 1970. It is `None` if the row or the value is
+    /// missing.
     expires_at_ms: Option<i64>,
 }
 
-/// The expiry times that this process has written lately. The table has no owner column, so they identify its locks.
+/// The expiry times that this process has written lately. The table has no owner column, so they
+/// identify its locks.
 #[derive(Clone, Debug, Default)]
 pub struct OwnLocks(Arc<parking_lot::Mutex<VecDeque<i64>>>);
 
@@ -102,8 +108,9 @@ impl LockTable {
         Ok(locks.collect())
     }
 
-    /// Takes or renews the locks of this shard's partitions, and commits the cursors of `progress` as their offsets.
-    /// Returns `None` on success, or else a lock that another consumer holds or has just changed.
+    /// Takes or renews the locks of this shard's partitions, and commits the cursors of `progress`
+    /// as their offsets. Returns `None` on success, or else a lock that another consumer holds
+    /// or has just changed.
     pub async fn renew(
         &self,
         own: &OwnLocks,
@@ -125,7 +132,8 @@ impl LockTable {
         self.write(&locks, expires_at_ms, progress).await
     }
 
-    /// Commits the cursors of `progress` to the locks that this process holds, and makes those expire now.
+    /// Commits the cursors of `progress` to the locks that this process holds, and makes those
+    /// expire now.
     pub async fn release(&self, own: &OwnLocks, progress: &Progress) -> Result<(), Failure> {
         let mut locks = self.read_shard_locks().await?;
         locks.retain(|lock| {
@@ -159,7 +167,8 @@ impl LockTable {
         )
     }
 
-    /// Reads the lock of each topic and partition of this shard. A missing row yields a lock without offset and expiry.
+    /// Reads the lock of each topic and partition of this shard. A missing row yields a lock
+    /// without offset and expiry.
     async fn read_shard_locks(&self) -> Result<Vec<Lock>, Failure> {
         let CassandraConfig {
             group,
@@ -205,8 +214,8 @@ impl LockTable {
         Ok(locks)
     }
 
-    /// Sets the expiry time and the offset of each lock, provided that its expiry time is unchanged since it was read.
-    /// Returns `None` on success, or else the first lock that has changed.
+    /// Sets the expiry time and the offset of each lock, provided that its expiry time is unchanged
+    /// since it was read. Returns `None` on success, or else the first lock that has changed.
     async fn write(
         &self,
         locks: &[Lock],
@@ -229,7 +238,8 @@ impl LockTable {
                               offset,
                               expires_at_ms: expected_expiry,
                           }: &Lock| {
-                // An offset never moves backwards, because another consumer may have read further than this relay.
+                // An offset never moves backwards, because another consumer may have read further
+                // than this relay.
                 let own_offset = progress.topics.get(topic).map(|it| it.cursor.offset());
                 let offset = [own_offset, *offset].into_iter().flatten().max();
                 let values = [

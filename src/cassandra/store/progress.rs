@@ -1,4 +1,5 @@
-//! Defines the progress that a Cassandra relay stores as JSON in its lease row, and resumes from. This module does no I/O.
+//! Defines the progress that a Cassandra relay stores as JSON in its lease row, and resumes from.
+//! This module does no I/O.
 //!
 //! A sweep searches a period once that period has reached a configured age.
 
@@ -13,7 +14,8 @@ use crate::primitives::timestamp::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Progress {
-    /// The relay reads rows in consecutively numbered pages. All pages below this number are settled.
+    /// The relay reads rows in consecutively numbered pages. All pages below this number are
+    /// settled.
     pub position: u64,
     /// How long the lease must go without a renewal before a standby may take over.
     pub lease: Duration,
@@ -25,9 +27,11 @@ pub struct Progress {
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TopicProgress {
-    /// Identifies the partition count and the naming of the table's buckets with which the topic was read.
+    /// Identifies the partition count and the naming of the table's buckets with which the topic
+    /// was read.
     pub layout: String,
-    /// The rows up to here, apart from late ones, are settled and recorded in `pgoutbox_sent`, the table of sent rows.
+    /// The rows up to here, apart from late ones, are settled and recorded in `pgoutbox_sent`, the
+    /// table of sent rows.
     pub cursor: Cursor,
     /// The scheduled sweeps, one for each age in the `sweeps` setting.
     pub sweeps: Vec<Sweep>,
@@ -59,14 +63,17 @@ pub struct ResendProgress {
     pub done: Vec<String>,
     /// The topic in progress, and the cursor up to which it has been resent.
     pub current: Option<(String, Cursor)>,
-    /// Where the resend was when it was canceled. After this cursor, it only completes the keys that it has started.
+    /// Where the resend was when it was canceled. After this cursor, it only completes the keys
+    /// that it has started.
     pub canceled_at: Option<Cursor>,
     pub ended_at: Option<Timestamp>,
-    /// Whether the relay has read the request's extended options, such as `--only`. A relay of an older release supports neither those
-    /// options nor this field, so the `resend` command can tell from `false` that its request was not understood.
+    /// Whether the relay has read the request's extended options, such as `--only`. A relay of an
+    /// older release supports neither those options nor this field, so the `resend` command
+    /// can tell from `false` that its request was not understood.
     pub is_extended: bool,
 
-    // The remaining fields are used only by a resend that the operator has redirected from the routed destination to another one.
+    // The remaining fields are used only by a resend that the operator has redirected from the
+    // routed destination to another one.
     /// The number of events that were rejected or kept failing.
     pub not_sent: u64,
     /// The reasons for the first few of the events that were not sent.
@@ -77,11 +84,12 @@ pub struct ResendProgress {
     pub waits: Option<String>,
     /// The number of incomplete keys, whose resend stopped before their newest event.
     pub stopped: u64,
-    /// The hashes of the keys whose remaining events are not sent. The flag is `true` if an event of the key kept failing,
-    /// and `false` if the key has parked events.
+    /// The hashes of the keys whose remaining events are not sent. The flag is `true` if an event
+    /// of the key kept failing, and `false` if the key has parked events.
     pub omitted_keys: Vec<(u64, bool)>,
-    /// The hashes of the keys whose latest event was rejected after an earlier one was sent. These keys currently end on an old event,
-    /// so the `resend` command adds them to `stopped` when it reports the incomplete keys.
+    /// The hashes of the keys whose latest event was rejected after an earlier one was sent. These
+    /// keys currently end on an old event, so the `resend` command adds them to `stopped` when
+    /// it reports the incomplete keys.
     pub rejected_keys: BTreeSet<u64>,
 }
 
@@ -103,10 +111,11 @@ impl TopicProgress {
         self.sweeps.iter().chain(extra).map(|sweep| sweep.done).min().unwrap_or_default()
     }
 
-    /// Adapts the stored sweeps to the configured ones. If their number has changed, all restart from the least advanced.
+    /// Adapts the stored sweeps to the configured ones. If their number has changed, all restart
+    /// from the least advanced.
     ///
-    /// `deadlines` has the time at which each configured sweep would be due if it were scheduled now. A sweep that is due
-    /// later than that is brought forward.
+    /// `deadlines` has the time at which each configured sweep would be due if it were scheduled
+    /// now. A sweep that is due later than that is brought forward.
     pub fn configure_sweeps(&mut self, deadlines: &[Timestamp]) {
         if self.sweeps.len() != deadlines.len() {
             let done = self.swept_up_to();
@@ -118,7 +127,8 @@ impl TopicProgress {
         }
     }
 
-    /// Makes the extra sweep cover this period as well as any unfinished one, and makes it due immediately.
+    /// Makes the extra sweep cover this period as well as any unfinished one, and makes it due
+    /// immediately.
     pub fn sweep_again(&mut self, from: Cursor, to: Cursor) {
         let mut sweep = Sweep { done: from, target: to, due: Timestamp::default() };
         if self.extra.is_unfinished() {
@@ -164,7 +174,8 @@ mod tests {
     #[test]
     fn a_requested_sweep_includes_an_unfinished_one() {
         let mut topic = TopicProgress::new(String::new(), Cursor::start(0));
-        // No sweep runs between the requests, so each one widens the extra sweep to span all minutes requested so far.
+        // No sweep runs between the requests, so each one widens the extra sweep to span all
+        // minutes requested so far.
         for (from, to, expected) in [(5, 7, sweep(5, 7)), (6, 9, sweep(5, 9)), (1, 2, sweep(1, 9))]
         {
             topic.sweep_again(Cursor::start(from), Cursor::start(to));

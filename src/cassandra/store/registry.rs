@@ -1,4 +1,5 @@
-//! Registers the consumer groups of a Cassandra outbox table, and where each began to read its topics.
+//! Registers the consumer groups of a Cassandra outbox table, and where each began to read its
+//! topics.
 //!
 //! `init` adds a group and `drop` removes it. Relays find their state
 //! through the registry, and retention learns from it which groups it must wait for.
@@ -37,7 +38,8 @@ pub struct Group {
     pub shards: u32,
     /// The start of each registered topic, by name.
     pub topics: BTreeMap<String, TopicStart>,
-    /// A random ID that is part of the keys of the group's state, so that a new group inherits nothing from a dropped one.
+    /// A random ID that is part of the keys of the group's state, so that a new group inherits
+    /// nothing from a dropped one.
     generation: String,
 }
 
@@ -53,9 +55,11 @@ struct StoredGroup {
 pub struct TopicStart {
     /// The point at which the first scan begins.
     pub cursor: Cursor,
-    /// Describes the configured partition count and bucket names when the topic was registered, so that a relay can detect a change.
+    /// Describes the configured partition count and bucket names when the topic was registered, so
+    /// that a relay can detect a change.
     pub layout: String,
-    /// The *floor* of each partition, by number: the offset up to which its rows were already consumed, or were skipped.
+    /// The *floor* of each partition, by number: the offset up to which its rows were already
+    /// consumed, or were skipped.
     pub floors: BTreeMap<u32, Offset>,
 }
 
@@ -75,7 +79,8 @@ impl Registry {
                 ))
                 .fix("run the pgoutbox version that wrote it, or a later one"));
             }
-            // A topic's row is named "<generation>/<topic>", so the prefix selects this group's topics.
+            // A topic's row is named "<generation>/<topic>", so the prefix selects this group's
+            // topics.
             let prefix = format!("{generation}/");
             let group_topics = topics.iter().filter_map(|(key, start)| {
                 Some((key.strip_prefix(&prefix)?.to_owned(), start.clone()))
@@ -132,7 +137,8 @@ impl Registry {
     }
 
     pub async fn remove_group(&self, group: &Group) -> Result<(), Failure> {
-        // The group is removed first, because a relay that found it without its topics would register them again.
+        // The group is removed first, because a relay that found it without its topics would
+        // register them again.
         self.partition.remove(GROUP_KIND, &group.name).await?;
         for topic in group.topics.keys() {
             self.remove_topic(group, topic).await?;
@@ -140,12 +146,14 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns the time before which retention may have deleted the topic's rows, or `None` if it has deleted none.
+    /// Returns the time before which retention may have deleted the topic's rows, or `None` if it
+    /// has deleted none.
     pub async fn cleaned_before(&self, topic: &str) -> Result<Option<Timestamp>, Failure> {
         self.partition.get(CLEANED_KIND, topic).await
     }
 
-    /// Advances [`Self::cleaned_before`] to `time`, unless it is already later. Retries after a concurrent change.
+    /// Advances [`Self::cleaned_before`] to `time`, unless it is already later. Retries after a
+    /// concurrent change.
     pub async fn advance_cleaned_before(
         &self,
         topic: &str,

@@ -1,10 +1,13 @@
-//! Stores requests for a Cassandra relay in its partition of `pgoutbox_state`, which the relay polls.
+//! Stores requests for a Cassandra relay in its partition of `pgoutbox_state`, which the relay
+//! polls.
 //!
-//! An operator requests a resend. Retention requests a sweep. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
+//! An operator requests a resend. Retention requests a sweep. A request stays stored when it is
+//! finished, and only the relay's [`Progress`] says how far it is.
 //!
 //! Each row of the relay's
-//! [`StatePartition`] has a kind and a name. `compare_and_set` takes the kind, the name, the expected value (`None` if the row must not
-//! exist) and the new value, and returns whether it has written the row.
+//! [`StatePartition`] has a kind and a name. `compare_and_set` takes the kind, the name, the
+//! expected value (`None` if the row must not exist) and the new value, and returns whether it has
+//! written the row.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +21,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::ResendRedirect;
 
-/// The `kind` of a resend's rows. One row has the request. Its [`ResendExtension`] is in another, named after the request's time.
+/// The `kind` of a resend's rows. One row has the request. Its [`ResendExtension`] is in another,
+/// named after the request's time.
 const RESEND_KIND: &str = "resend";
 const REQUEST_ROW_NAME: &str = "";
 /// The `kind` of the sweep requests, each of which is named after its topic.
 const SWEEP_KIND: &str = "sweep";
 
-/// An operator's resend. It selects the rows that match all of `ids`, `key`, `since` and `until`, as far as those are set.
+/// An operator's resend. It selects the rows that match all of `ids`, `key`, `since` and `until`,
+/// as far as those are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendRequest {
     /// When the resend was requested, which identifies the request.
@@ -47,11 +52,13 @@ pub struct ResendRequest {
 
 /// The options of a resend that a relay of an older release does not know.
 ///
-/// Such a relay must not run the resend without these options. So if any is set, they are stored in a second row, and the request's
-/// topics (`from`) move there too. An older relay then finds a request without topics, and sends nothing.
+/// Such a relay must not run the resend without these options. So if any is set, they are stored in
+/// a second row, and the request's topics (`from`) move there too. An older relay then finds a
+/// request without topics, and sends nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendExtension {
-    /// Whether to resend only the selected rows (`--only`). By default, the later rows of their keys are resent too.
+    /// Whether to resend only the selected rows (`--only`). By default, the later rows of their
+    /// keys are resent too.
     pub only: bool,
     /// The destination that replaces the routed one, if any.
     pub to: Option<ResendRedirect>,
@@ -82,7 +89,8 @@ impl ResendRequest {
         relay.get(RESEND_KIND, REQUEST_ROW_NAME).await
     }
 
-    /// Reads the latest request with its extension. Returns `None` if there is none, or `progress` shows that it has ended.
+    /// Reads the latest request with its extension. Returns `None` if there is none, or `progress`
+    /// shows that it has ended.
     pub async fn read_unfinished(
         relay: &StatePartition,
         progress: &Progress,
@@ -100,8 +108,9 @@ impl ResendRequest {
         Ok(request)
     }
 
-    /// Stores this request in place of `old`, which is `None` for the first one, and deletes the extension of `old`.
-    /// Returns `false` if another command has changed the stored request meanwhile.
+    /// Stores this request in place of `old`, which is `None` for the first one, and deletes the
+    /// extension of `old`. Returns `false` if another command has changed the stored request
+    /// meanwhile.
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<bool, Failure> {
         let mut stored = self.clone();
         if self.is_extended() {
@@ -117,8 +126,9 @@ impl ResendRequest {
         relay.compare_and_set(RESEND_KIND, REQUEST_ROW_NAME, old, &stored).await
     }
 
-    /// Cancels this request. The relay then only finishes the keys of which it has already resent a row. `force` also removes the
-    /// request's topics, which ends the resend at once. Returns `false` if this is no longer the stored request.
+    /// Cancels this request. The relay then only finishes the keys of which it has already resent a
+    /// row. `force` also removes the request's topics, which ends the resend at once. Returns
+    /// `false` if this is no longer the stored request.
     pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
         let from = if force { BTreeMap::new() } else { self.from.clone() };
         let is_canceled = relay
@@ -129,7 +139,8 @@ impl ResendRequest {
                 &Self { is_canceled: true, from, ..self.clone() },
             )
             .await?;
-        // A request with an extension has its topics in the extension's row, so that row must go too.
+        // A request with an extension has its topics in the extension's row, so that row must go
+        // too.
         if is_canceled && force {
             relay.remove(RESEND_KIND, &self.asked_at.to_string()).await?;
         }
@@ -155,14 +166,16 @@ impl SweepRequest {
         relay.list(SWEEP_KIND).await
     }
 
-    /// Replaces the topic's request. A concurrent write may win, but the next retention run then repeats the request.
+    /// Replaces the topic's request. A concurrent write may win, but the next retention run then
+    /// repeats the request.
     pub async fn store(&self, relay: &StatePartition, topic: &str) -> Result<(), Failure> {
         let old: Option<Self> = relay.get(SWEEP_KIND, topic).await?;
         relay.compare_and_set(SWEEP_KIND, topic, old.as_ref(), self).await.map(drop)
     }
 }
 
-/// Returns the earliest cursor from which a scheduled or requested sweep has yet to search the topic.
+/// Returns the earliest cursor from which a scheduled or requested sweep has yet to search the
+/// topic.
 pub async fn unswept_from(
     relay: &StatePartition,
     topic: &str,
@@ -170,8 +183,8 @@ pub async fn unswept_from(
 ) -> Result<Cursor, Failure> {
     let request: Option<SweepRequest> = relay.get(SWEEP_KIND, topic).await?;
     match request {
-        // `requested_at` is the `asked_at` of the last request that the relay has taken on. This request is a different one, so
-        // `swept_up_to` does not allow for its period yet.
+        // `requested_at` is the `asked_at` of the last request that the relay has taken on. This
+        // request is a different one, so `swept_up_to` does not allow for its period yet.
         Some(request) if request.asked_at != progress.requested_at => {
             Ok(request.from.min(progress.swept_up_to()))
         }

@@ -1,9 +1,11 @@
-//! Reads and writes the *sent log*, the table `pgoutbox_sent`, which lists the outbox rows that a relay has settled.
+//! Reads and writes the *sent log*, the table `pgoutbox_sent`, which lists the outbox rows that a
+//! relay has settled.
 //!
-//! A row that is missing from the log is unprocessed, so the search for late rows sends it, and retention keeps it.
+//! A row that is missing from the log is unprocessed, so the search for late rows sends it, and
+//! retention keeps it.
 //!
-//! An *entry* identifies an outbox row by its offset and its partition number. A *record* is a row of
-//! the log. Its column `offsets` concatenates entries whose offsets fall within the same second.
+//! An *entry* identifies an outbox row by its offset and its partition number. A *record* is a row
+//! of the log. Its column `offsets` concatenates entries whose offsets fall within the same second.
 //!
 //! The log's primary key ends with `page`, which is a random number, so no write replaces another.
 //! Even a write from an instance that has lost its lease is therefore harmless.
@@ -32,7 +34,8 @@ pub struct SentLog {
     relay: String,
 }
 
-/// The rows that are yet to be recorded. It maps a topic and minute, and then a second, to the concatenated entries.
+/// The rows that are yet to be recorded. It maps a topic and minute, and then a second, to the
+/// concatenated entries.
 #[derive(Debug, Default)]
 pub struct SentRows(BTreeMap<(Arc<str>, i64), BTreeMap<i64, Vec<u8>>>);
 
@@ -67,7 +70,8 @@ impl SentRows {
 }
 
 impl SentLog {
-    /// Creates the log of the relay that keeps its state in `relay`, a partition of the state table.
+    /// Creates the log of the relay that keeps its state in `relay`, a partition of the state
+    /// table.
     pub fn new(relay: &StatePartition, config: &CassandraConfig) -> Self {
         Self {
             client: relay.client.clone(),
@@ -76,7 +80,8 @@ impl SentLog {
         }
     }
 
-    /// Records `rows`, and removes each minute from them once it is written. After a failure, `rows` has the unwritten minutes.
+    /// Records `rows`, and removes each minute from them once it is written. After a failure,
+    /// `rows` has the unwritten minutes.
     pub async fn write(&self, rows: &mut SentRows) -> Result<(), Failure> {
         let text: Arc<str> = format!(
             "INSERT INTO {} (relay, topic, minute, second, page, offsets) VALUES (?, ?, ?, ?, ?, ?)",
@@ -109,7 +114,8 @@ impl SentLog {
         Ok(())
     }
 
-    /// Returns the IDs of the scanned rows in `chunk` that pass the filter `should_check`, and are not in the log.
+    /// Returns the IDs of the scanned rows in `chunk` that pass the filter `should_check`, and are
+    /// not in the log.
     pub async fn unrecorded_in_chunk(
         &self,
         topic: &str,

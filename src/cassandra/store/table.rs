@@ -1,9 +1,10 @@
 //! Gives the other store modules access to `pgoutbox_state`, a table of JSON documents.
 //!
-//! The column `relay` is the partition key, and `kind` and `name` identify a row within a partition. The column `meta` holds
-//! the document, and `body` can hold binary data with it.
+//! The column `relay` is the partition key, and `kind` and `name` identify a row within a
+//! partition. The column `meta` holds the document, and `body` can hold binary data with it.
 //!
-//! Every write is a lightweight transaction. Mixing in plain writes would break the order that Paxos gives a partition.
+//! Every write is a lightweight transaction. Mixing in plain writes would break the order that
+//! Paxos gives a partition.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -54,7 +55,8 @@ impl StatePartition {
         rows.rows.first().map(|row| self.parse(row.text(0))).transpose()
     }
 
-    /// Writes `new` if the stored document equals `old`, where `None` expects no document. Returns whether it was written.
+    /// Writes `new` if the stored document equals `old`, where `None` expects no document. Returns
+    /// whether it was written.
     pub async fn compare_and_set<T: Serialize>(
         &self,
         kind: &str,
@@ -88,8 +90,8 @@ impl StatePartition {
         Query::new(text, [(*self.key).into(), kind.into(), name.into()])
     }
 
-    /// Builds the statement that writes a document, and its body if one is given. The statement has no condition of its own,
-    /// so it must run in a conditional batch.
+    /// Builds the statement that writes a document, and its body if one is given. The statement has
+    /// no condition of its own, so it must run in a conditional batch.
     pub fn upsert_statement(
         &self,
         kind: &str,
@@ -103,7 +105,8 @@ impl StatePartition {
         Query::new(format!("UPDATE {} SET {set} WHERE {ROW_CONDITION}", self.table.cql()), values)
     }
 
-    /// Builds the statement that deletes the rows strictly between two names. It must run in a conditional batch.
+    /// Builds the statement that deletes the rows strictly between two names. It must run in a
+    /// conditional batch.
     pub fn delete_range_statement(&self, kind: &str, after: &str, before: &str) -> Query {
         let text = format!(
             "DELETE FROM {} WHERE relay = ? AND kind = ? AND name > ? AND name < ?",
@@ -123,7 +126,8 @@ impl StatePartition {
     }
 }
 
-/// Serializes a document. This cannot fail, because all map keys in the documents can be written as JSON strings.
+/// Serializes a document. This cannot fail, because all map keys in the documents can be written as
+/// JSON strings.
 pub fn to_json(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }

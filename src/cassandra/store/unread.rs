@@ -2,8 +2,8 @@
 //! first shard's partition of the relay's state table.
 //!
 //! The relay queries only the buckets in which the configuration
-//! expects rows, so the audit lists the table's buckets to find the rows that are never read. Most audits list only the buckets with
-//! recent rows, whereas a *full* audit lists all of them.
+//! expects rows, so the audit lists the table's buckets to find the rows that are never read. Most
+//! audits list only the buckets with recent rows, whereas a *full* audit lists all of them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,13 +18,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::UnreadStatus;
 
-// These are the values of the state table's `kind` and `name` columns for the single row that holds the result.
+// These are the values of the state table's `kind` and `name` columns for the single row that holds
+// the result.
 const KIND: &str = "unread";
 const ROW_NAME: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct UnreadBuckets {
-    /// Describes the topics, partition count and bucket naming that were audited. A change calls for a full audit.
+    /// Describes the topics, partition count and bucket naming that were audited. A change calls
+    /// for a full audit.
     pub scope: String,
     /// When the last audit that ran to its end began, or `None` if none has.
     pub checked_at: Option<Timestamp>,
@@ -48,7 +50,8 @@ impl UnreadBuckets {
         state_partition.get(KIND, ROW_NAME).await
     }
 
-    /// Stores this result in place of `old`. Does nothing if another audit has replaced `old` meanwhile.
+    /// Stores this result in place of `old`. Does nothing if another audit has replaced `old`
+    /// meanwhile.
     pub async fn store(
         &self,
         state_partition: &StatePartition,

@@ -14,7 +14,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 impl AuditArgs {
-    /// Lists the unread rows, and on request resends them or *accepts* that they are not sent. Fails if any remain.
+    /// Lists the unread rows, and on request resends them or *accepts* that they are not sent.
+    /// Fails if any remain.
     pub(super) async fn audit_buckets(
         &self,
         config: &Config,
@@ -27,7 +28,8 @@ impl AuditArgs {
             return Err(Failure::configuration("`--table` needs PostgreSQL"));
         }
 
-        // The audit covers a consumer group with all its shards. It keeps a list of the unread rows that it finds.
+        // The audit covers a consumer group with all its shards. It keeps a list of the unread rows
+        // that it finds.
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {
@@ -35,15 +37,17 @@ impl AuditArgs {
             Screen::scrolling().show(&[line]).map_err(output_failure)?;
         }
 
-        // `--only` resends just the unread rows, without the later events of their keys. `--url` is the relay's HTTP endpoint.
+        // `--only` resends just the unread rows, without the later events of their keys. `--url` is
+        // the relay's HTTP endpoint.
         let no_id_filter = Vec::new();
         let resend = ResendArgs::for_audit(no_id_filter, self.only, self.url.clone());
         // The size of one request is limited, so it can take several resends to cover all rows.
         while self.resend
             && let Some(plan) = audit.plan(self.only).await?
         {
-            // `execute_plan` writes the request to `audit.resends`, where the running relay finds it, and waits for the resend to end.
-            // `settle_resent_rows` then takes the rows off the audit's list.
+            // `execute_plan` writes the request to `audit.resends`, where the running relay finds
+            // it, and waits for the resend to end. `settle_resent_rows` then takes the
+            // rows off the audit's list.
             resend.execute_plan(&audit.resends, config, &plan).await?;
             audit.settle_resent_rows(&plan.request).await?;
         }
@@ -53,10 +57,12 @@ impl AuditArgs {
         if remaining.is_empty() {
             return Ok(());
         }
-        // `bucket.rows` counts only the rows with a time-based offset. The others can be neither resent nor accepted.
+        // `bucket.rows` counts only the rows with a time-based offset. The others can be neither
+        // resent nor accepted.
         let has_resendable_rows = remaining.iter().any(|bucket| bucket.rows > 0);
         let fix = if has_resendable_rows && self.resend {
-            // A row can be resent only after the cursor of every shard has moved past its offset, so these rows are too new.
+            // A row can be resent only after the cursor of every shard has moved past its offset,
+            // so these rows are too new.
             format!("once all relays of the group have passed their offsets: `{AUDIT} --resend`")
         } else if has_resendable_rows {
             format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")
@@ -71,7 +77,8 @@ impl AuditArgs {
     }
 
     fn show_buckets(&self, audit: &GroupAudit) -> Result<(), Failure> {
-        // These are the summaries of the buckets with unread rows. `oldest` is `None` if no such row has a time-based offset.
+        // These are the summaries of the buckets with unread rows. `oldest` is `None` if no such
+        // row has a time-based offset.
         let buckets = audit.lines();
         if self.json {
             return print_json(&serde_json::json!({"unread": buckets}));

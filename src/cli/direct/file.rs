@@ -1,14 +1,16 @@
 //! Renders the command-line options and the discovered outbox table as a YAML configuration.
 //!
-//! `init --example` prints the YAML with its comments, and a trial parses it. This module also builds the commands that
-//! repeat the user's options in hints. Neither the YAML nor a command contains a password.
+//! `init --example` prints the YAML with its comments, and a trial parses it. This module also
+//! builds the commands that repeat the user's options in hints. Neither the YAML nor a command
+//! contains a password.
 //!
-//! A [`DiscoveredSetup`] holds the options and what was found in the database. The YAML is built from [`Node`] values, and
-//! `Mapping::of(key, value)` is a YAML map with one entry. The module `mapping`, in contrast, maps guessed columns to their roles.
+//! A [`DiscoveredSetup`] holds the options and what was found in the database. The YAML is built
+//! from [`Node`] values, and `Mapping::of(key, value)` is a YAML map with one entry. The module
+//! `mapping`, in contrast, maps guessed columns to their roles.
 //!
-//! A [`TableLayout`] says whether the table's columns have their default names (`Standard`), have roles that were `Guessed`
-//! from their names, or allow no guess (`Unmapped`). It is `Unknown` if `--table` is a pattern or does not exist yet, and `Missing` if the
-//! search found no outbox table.
+//! A [`TableLayout`] says whether the table's columns have their default names (`Standard`), have
+//! roles that were `Guessed` from their names, or allow no guess (`Unmapped`). It is `Unknown` if
+//! `--table` is a pattern or does not exist yet, and `Missing` if the search found no outbox table.
 
 use super::sink::CommandLineSink;
 use super::table::{PROCESSED_AT, TableLayout};
@@ -21,7 +23,8 @@ use crate::primitives::shell;
 /// The Kafka address in an example file, if the options name no sink.
 const DEFAULT_KAFKA_BROKERS: &str = "localhost:9092";
 
-/// The comment near the top of an example file. `$more` is replaced with any further options for `init`.
+/// The comment near the top of an example file. `$more` is replaced with any further options for
+/// `init`.
 const NEXT_STEPS_COMMENT: &str = "
 #
 #   pgoutbox init$more   # once: create the publication and slot; add `--url ADMIN` to connect as an administrator
@@ -37,7 +40,8 @@ No outbox table was found. `pgoutbox init --create-table` creates this one. To u
 - {table: public.events, columns: {id: event_id, payload: body}}";
 
 impl DiscoveredSetup {
-    /// Returns the commented file that `init --example` prints. It uses a local Kafka if the options name no sink.
+    /// Returns the commented file that `init --example` prints. It uses a local Kafka if the
+    /// options name no sink.
     pub(in crate::cli) fn example_file(&self) -> String {
         let server = &self.server;
         let tls = server.tls.as_deref().unwrap_or("no TLS");
@@ -52,14 +56,15 @@ impl DiscoveredSetup {
         heading + &commands + &self.render_yaml(Some(DEFAULT_KAFKA_BROKERS))
     }
 
-    /// Renders the source, the sink and the route. If the options name no sink, events go to the brokers in
-    /// `default_kafka`, or to standard output if that is `None`.
+    /// Renders the source, the sink and the route. If the options name no sink, events go to the
+    /// brokers in `default_kafka`, or to standard output if that is `None`.
     fn render_yaml(&self, default_kafka: Option<&str>) -> String {
         let source =
             render(&Mapping::of("source", Mapping::of("postgres", self.postgres_settings())));
 
-        // A route's settings depend on the kind of sink, so building it needs a `CommandLineSink`. Standard output takes the same settings
-        // as Kafka, so a Kafka sink with an empty address stands in for it. That stand-in is not written to `sinks`.
+        // A route's settings depend on the kind of sink, so building it needs a `CommandLineSink`.
+        // Standard output takes the same settings as Kafka, so a Kafka sink with an empty
+        // address stands in for it. That stand-in is not written to `sinks`.
         let fallback = CommandLineSink::kafka(default_kafka.unwrap_or_default());
         let sink = self.sink.as_ref().unwrap_or(&fallback);
         let has_sink = self.sink.is_some() || default_kafka.is_some();
@@ -131,7 +136,8 @@ impl DiscoveredSetup {
         let name = escape_references(&self.table);
         let columns = self.columns.join(", ");
         let note = match &self.layout {
-            // The value of `--table` stays unescaped, because the user may have put a variable in it.
+            // The value of `--table` stays unescaped, because the user may have put a variable in
+            // it.
             TableLayout::Unknown => return (Vec::new(), Node::from(&*self.table)),
             TableLayout::Missing => MISSING_TABLE_COMMENT.to_owned(),
             TableLayout::Standard { event_type: None } => format!("Columns: {columns}."),
@@ -162,9 +168,11 @@ impl DiscoveredSetup {
         (vec![note], name.into())
     }
 
-    /// Returns the configuration for a trial. Without `--slot` and `--poll`, it uses a temporary slot and stores no position.
+    /// Returns the configuration for a trial. Without `--slot` and `--poll`, it uses a temporary
+    /// slot and stores no position.
     pub(super) fn trial_config(&self) -> Result<Config<PostgresConfig>, Failure> {
-        // The YAML refers to its secrets as `${env:NAME}`. These pairs of a variable's name and value stand in for the environment.
+        // The YAML refers to its secrets as `${env:NAME}`. These pairs of a variable's name and
+        // value stand in for the environment.
         let secrets = [
             self.database.password.clone().map(|it| (self.database.password_variable, it)),
             self.sink.as_ref().and_then(|it| it.secret.clone()),
@@ -178,18 +186,21 @@ impl DiscoveredSetup {
         let file_path = None;
         let parsed = Config::parse(&self.render_yaml(default_kafka), file_path, &env);
         let config = parsed.map_err(|error| {
-            // Remove the leading line and column, because the user has no file in which to look them up.
+            // Remove the leading line and column, because the user has no file in which to look
+            // them up.
             let is_location_char = |c: char| c.is_ascii_digit() || matches!(c, ':' | ' ');
             Failure::configuration(error.to_string().trim_start_matches(is_location_char))
         })?;
         let mut config =
             config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))?;
 
-        // `Ordinary` makes the trial follow its `mode` and `slot` settings like a configured relay. `admin::trial::plan` may later
-        // replace that with a read-only method, such as only querying the table.
+        // `Ordinary` makes the trial follow its `mode` and `slot` settings like a configured relay.
+        // `admin::trial::plan` may later replace that with a read-only method, such as only
+        // querying the table.
         config.source.trial = Some(TrialSource::Ordinary);
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
-            // The YAML always names a slot. The user has not asked for one, so remove the name to get a temporary slot.
+            // The YAML always names a slot. The user has not asked for one, so remove the name to
+            // get a temporary slot.
             config.source = config.source.without_stored_state(TrialSource::Ordinary);
         }
         Ok(config)
@@ -205,8 +216,9 @@ impl DiscoveredSetup {
         self.command(&["init", "--example"], &[]) + " > pgoutbox.yaml"
     }
 
-    /// Returns a shell command that runs `subcommand` with the user's options and `extra_arguments`. A password that was part
-    /// of a URL becomes a placeholder before the command, such as `PGPASSWORD=…`.
+    /// Returns a shell command that runs `subcommand` with the user's options and
+    /// `extra_arguments`. A password that was part of a URL becomes a placeholder before the
+    /// command, such as `PGPASSWORD=…`.
     fn command(&self, subcommand: &[&str], extra_arguments: &[&str]) -> String {
         let Self { options, database, sink, .. } = self;
         let mut command = database.password_assignment();
@@ -224,7 +236,8 @@ impl DiscoveredSetup {
         }
         command += &shell::command(words);
 
-        // The sink's option is already quoted. Quoting it again would keep the shell from expanding `--webhook "$WEBHOOK_URL"`.
+        // The sink's option is already quoted. Quoting it again would keep the shell from expanding
+        // `--webhook "$WEBHOOK_URL"`.
         let mut quoted_parts = vec![command];
         quoted_parts.extend(sink.as_ref().map(CommandLineSink::argument));
         if options.poll {

@@ -1,7 +1,8 @@
 //! Turns a [`Guess`] into YAML settings and into messages, for a trial and for `init --example`.
 //!
-//! A guess assigns roles to the columns of a nonstandard outbox table, based on their names. It may also recognize the
-//! application framework that created the table. A [`Mapping`] is a YAML mapping.
+//! A guess assigns roles to the columns of a nonstandard outbox table, based on their names. It may
+//! also recognize the application framework that created the table. A [`Mapping`] is a YAML
+//! mapping.
 
 use super::sink::CommandLineSink;
 use crate::admin::discover::Guess;
@@ -11,7 +12,8 @@ use crate::outbox::Role;
 
 /// Builds the table's entry in the `tables` setting.
 ///
-/// In a configuration file, `${` starts a reference such as `${env:NAME}`. The caller must have escaped `name` with `escape_references`.
+/// In a configuration file, `${` starts a reference such as `${env:NAME}`. The caller must have
+/// escaped `name` with `escape_references`.
 pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
     let mut table = Mapping::of("table", name);
     let mut columns = Mapping::default();
@@ -19,7 +21,8 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
         columns.set(role.name(), escape_references(column));
     }
     table.set("columns", columns);
-    // Some frameworks have no aggregate ID column, and keep the ordering key inside a JSON column. `guess.key` is then its path.
+    // Some frameworks have no aggregate ID column, and keep the ordering key inside a JSON column.
+    // `guess.key` is then its path.
     if let Some(key) = guess.key {
         table.set("order_by", vec![Node::from(key)]);
     }
@@ -28,7 +31,8 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
 
 /// Builds the route that sends the table's events to `sink`.
 pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
-    // The route starts with only its destination, which is a topic or this sink's equivalent, such as an exchange.
+    // The route starts with only its destination, which is a topic or this sink's equivalent, such
+    // as an exchange.
     let mut route = sink.destination(&guess.topic);
     if sink.has_message_keys() {
         match message_key(guess) {
@@ -41,8 +45,9 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
         }
     }
 
-    // Add the route settings that the framework needs, which are pairs of a dotted path and a value. Consecutive paths with the same
-    // first part form one nested map, so `("a.b", x)` and `("a.c", y)` become `a: {b: x, c: y}`.
+    // Add the route settings that the framework needs, which are pairs of a dotted path and a
+    // value. Consecutive paths with the same first part form one nested map, so `("a.b", x)`
+    // and `("a.c", y)` become `a: {b: x, c: y}`.
     let settings = guess.framework.map(|it| it.route).unwrap_or_default();
     let outer_key =
         |path: &'static str| path.split_once('.').map_or(path, |(outer_key, _)| outer_key);
@@ -63,7 +68,8 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
     route
 }
 
-/// Describes the guess in one line, such as `id = Id, payload = Content, destination = outbox.event.Events, no key`.
+/// Describes the guess in one line, such as `id = Id, payload = Content, destination =
+/// outbox.event.Events, no key`.
 pub(super) fn summary(guess: &Guess) -> String {
     let mut parts = Vec::new();
     if let Some(framework) = guess.framework {
@@ -82,7 +88,8 @@ pub(super) fn caveat(guess: &Guess) -> &'static str {
     guess.framework.map_or(general, |it| it.caveat)
 }
 
-/// Returns the name of the value to use as the message key: the framework's own key, or else the aggregate ID, if any.
+/// Returns the name of the value to use as the message key: the framework's own key, or else the
+/// aggregate ID, if any.
 fn message_key(guess: &Guess) -> Option<&'static str> {
     match guess.key {
         None if guess.column(Role::AggregateId).is_some() => Some(Role::AggregateId.name()),

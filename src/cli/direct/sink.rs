@@ -1,7 +1,7 @@
 //! Describes the sink that an option such as `--kafka` selects for a trial or `init --example`.
 //!
-//! The sink can be rendered as YAML settings, or as an option of a printed command. In both, an environment variable takes
-//! the place of its secret.
+//! The sink can be rendered as YAML settings, or as an option of a printed command. In both, an
+//! environment variable takes the place of its secret.
 
 use super::DirectArgs;
 use super::sqs::SqsQueue;
@@ -28,11 +28,14 @@ enum SinkOption {
 #[derive(Debug)]
 pub(super) struct CommandLineSink {
     option: SinkOption,
-    /// The address without any secret, which is safe to print. For a webhook, it is only the words "the webhook".
+    /// The address without any secret, which is safe to print. For a webhook, it is only the words
+    /// "the webhook".
     pub address: String,
-    /// The name of the environment variable that stands for the sink's password or URL, and its value.
+    /// The name of the environment variable that stands for the sink's password or URL, and its
+    /// value.
     pub secret: Option<(&'static str, Secret)>,
-    /// The prefix that a printed command needs to pass the password, such as `AMQP_PASSWORD=… `. It may be empty.
+    /// The prefix that a printed command needs to pass the password, such as `AMQP_PASSWORD=… `.
+    /// It may be empty.
     pub password_assignment: String,
 }
 
@@ -84,7 +87,8 @@ impl CommandLineSink {
         matches!(self.option, SinkOption::Kafka | SinkOption::Sqs(_))
     }
 
-    /// Names the kinds of objects that the sink creates in its broker if they are missing, or `None` if it creates nothing.
+    /// Names the kinds of objects that the sink creates in its broker if they are missing, or
+    /// `None` if it creates nothing.
     pub(super) fn created_objects(&self) -> Option<&'static str> {
         match &self.option {
             SinkOption::Kafka => Some("topics"),
@@ -106,7 +110,8 @@ impl CommandLineSink {
         shell::command([flag, &self.address])
     }
 
-    /// Returns a route that has only its destination, which is this sink's equivalent of the Kafka topic `topic`.
+    /// Returns a route that has only its destination, which is this sink's equivalent of the Kafka
+    /// topic `topic`.
     pub(super) fn destination(&self, topic: &str) -> Mapping {
         match &self.option {
             SinkOption::Kafka => Mapping::of("topic", topic),
@@ -120,11 +125,13 @@ impl CommandLineSink {
         }
     }
 
-    /// Builds the sink's entry in `sinks`, including the setting that makes it create missing objects.
+    /// Builds the sink's entry in `sinks`, including the setting that makes it create missing
+    /// objects.
     pub(super) fn settings(&self) -> Mapping {
         let secret_reference =
             self.secret.as_ref().map(|(variable, _)| format!("${{env:{variable}}}"));
-        // The result has the form `kind: {address_key: ADDRESS, create_key: create_options}`, with a comment above `create_key`.
+        // The result has the form `kind: {address_key: ADDRESS, create_key: create_options}`, with
+        // a comment above `create_key`.
         let (kind, address_key, create_comment, create_key, create_options) = match &self.option {
             SinkOption::Kafka => (
                 "kafka",
@@ -138,8 +145,9 @@ impl CommandLineSink {
                 "url",
                 "Creates missing exchanges, each with a queue of the same name.",
                 "create",
-                // This maps a queue's name to its binding key. The sink replaces `${exchange}` with the name of each exchange, and
-                // `#` matches every routing key.
+                // This maps a queue's name to its binding key. The sink replaces `${exchange}`
+                // with the name of each exchange, and `#` matches every routing
+                // key.
                 Mapping::of("queues", Mapping::of("${exchange}", "#")),
             ),
             SinkOption::Nats => (

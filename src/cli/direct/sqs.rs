@@ -1,4 +1,5 @@
-//! Turns the value of `--sqs`, which is a queue's name or URL, into the settings of a sink and the name for its route.
+//! Turns the value of `--sqs`, which is a queue's name or URL, into the settings of a sink and the
+//! name for its route.
 
 use crate::admin::import::yaml::Mapping;
 use crate::primitives::failure::Failure;

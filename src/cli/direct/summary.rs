@@ -1,6 +1,9 @@
-//! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when it ends.
+//! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when
+//! it ends.
 //!
-//! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that. That depends on the plan's [`TrialEffect`], which says what the trial does to the database.
+//! They explain which events the trial can miss, what it leaves in the database and the broker, and
+//! how to remove that. That depends on the plan's [`TrialEffect`], which says what the trial does
+//! to the database.
 
 use std::net::SocketAddr;
 
@@ -11,7 +14,8 @@ use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::primitives::shell;
 
 impl DiscoveredSetup {
-    /// Returns the lines that say how the trial reads, what it can miss, and where its web UI is, if it has one.
+    /// Returns the lines that say how the trial reads, what it can miss, and where its web UI is,
+    /// if it has one.
     pub(in crate::cli) fn startup_summary(
         &self,
         plan: &TrialPlan,
@@ -27,7 +31,8 @@ impl DiscoveredSetup {
             }
         }
         lines.extend(web_ui.map(|address| format!("web UI: http://{address}")));
-        // `lacks_table` means that the database had no outbox table at first. The trial has created an empty one by now.
+        // `lacks_table` means that the database had no outbox table at first. The trial has created
+        // an empty one by now.
         if self.lacks_table() {
             lines.push(format!(
                 "to try it: INSERT INTO {} (aggregate_type, aggregate_id, event_type, payload) \
@@ -35,7 +40,8 @@ impl DiscoveredSetup {
                 self.table
             ));
         }
-        // The caller prints a label of 8 columns before the first line, so indent the others to match.
+        // The caller prints a label of 8 columns before the first line, so indent the others to
+        // match.
         lines.join(&format!("\n{:8} ", ""))
     }
 
@@ -50,7 +56,8 @@ impl DiscoveredSetup {
         text + &format!("\nTo generate a configuration file:\n  {}\n", self.example_command())
     }
 
-    /// Explains how to remove the publication or relay that a failed trial may have created. Returns `None` if it needed neither.
+    /// Explains how to remove the publication or relay that a failed trial may have created.
+    /// Returns `None` if it needed neither.
     pub(in crate::cli) fn leftovers_after_failure(&self, plan: &TrialPlan) -> Option<String> {
         let command = match &plan.effect {
             TrialEffect::TemporarySlotAndPublication => self.drop_command(/* relay */ None),
@@ -75,7 +82,8 @@ impl DiscoveredSetup {
             TrialEffect::OwnRelay(name) => {
                 let cost = match source.mode {
                     SourceMode::Wal => "The server retains WAL for its slot",
-                    // A polling relay has no slot, so it retains no WAL. But other relays may not delete the rows that it has not read.
+                    // A polling relay has no slot, so it retains no WAL. But other relays may not
+                    // delete the rows that it has not read.
                     SourceMode::Table => "No other relay's retention deletes its unread rows",
                 };
                 format!(
@@ -99,7 +107,8 @@ impl DiscoveredSetup {
         text
     }
 
-    /// Returns the command that cleans up after a trial. `relay` is its stored name, or `None` if its slot was temporary.
+    /// Returns the command that cleans up after a trial. `relay` is its stored name, or `None` if
+    /// its slot was temporary.
     fn drop_command(&self, relay: Option<&str>) -> String {
         let mut words = vec!["pgoutbox", "drop", "--trial", "--url", &self.database.url];
         if let Some(name) = relay {

@@ -1,8 +1,10 @@
-//! Chooses the outbox table for a trial or `init --example`, and works out the roles of its columns.
+//! Chooses the outbox table for a trial or `init --example`, and works out the roles of its
+//! columns.
 //!
-//! A *standard* table has a column with a default name for each of the [`STANDARD_ROLES`]: ID, aggregate type, aggregate ID and
-//! payload. For any other table, the roles are guessed from the column names. A trial uses such a guess, or creates a missing
-//! table, only with the user's consent.
+//! A *standard* table has a column with a default name for each of the [`STANDARD_ROLES`]: ID,
+//! aggregate type, aggregate ID and payload. For any other table, the roles are guessed from the
+//! column names. A trial uses such a guess, or creates a missing table, only with the user's
+//! consent.
 //!
 //! The results are stored in [`DiscoveredSetup`], from which the configuration is then generated.
 
@@ -40,8 +42,8 @@ pub(super) enum TableLayout {
 }
 
 impl DiscoveredSetup {
-    /// Selects the table that `--table` names, or else searches for one. Fails if the search is ambiguous. `creates_table`
-    /// is the option `--create-table`.
+    /// Selects the table that `--table` names, or else searches for one. Fails if the search is
+    /// ambiguous. `creates_table` is the option `--create-table`.
     pub(super) async fn find_table(
         &mut self,
         catalog: &Catalog,
@@ -60,8 +62,9 @@ impl DiscoveredSetup {
 
         let mut found = catalog.outboxes().await?;
         if creates_table {
-            // `--create-table` asks for a standard table. Ignore the nonstandard candidates, so that one is created despite them.
-            // The default table, `public.outbox`, stays a candidate, because the new table would have its name.
+            // `--create-table` asks for a standard table. Ignore the nonstandard candidates, so
+            // that one is created despite them. The default table, `public.outbox`,
+            // stays a candidate, because the new table would have its name.
             found.retain(|table| {
                 table.is_default_table() || has_default_columns(table, &STANDARD_ROLES)
             });
@@ -76,7 +79,8 @@ impl DiscoveredSetup {
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
                 let message = format!("found several possible outbox tables: {}", names.join(", "));
                 let table = several.first().map(|it| name_for_config(&it.name)).unwrap_or_default();
-                // `run_command` only formats a `pgoutbox run` command line, with the user's options and these arguments.
+                // `run_command` only formats a `pgoutbox run` command line, with the user's options
+                // and these arguments.
                 let fix = self.run_command(&["--table", &table]);
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
@@ -95,15 +99,17 @@ impl DiscoveredSetup {
         Ok(())
     }
 
-    /// Adopts `table` as the outbox, determines its layout, and prints anything that had to be guessed.
+    /// Adopts `table` as the outbox, determines its layout, and prints anything that had to be
+    /// guessed.
     fn adopt_table(&mut self, table: &FoundOutbox) {
         self.table = name_for_config(&table.name);
         self.columns = table.columns.clone();
         // A payload column of type `oid` gets a warning, because it only refers to a large object.
         self.payload_warning = large_object_payload(table);
 
-        // The default route uses the aggregate ID as the message key, so a sink without keys, such as RabbitMQ, does not need that role.
-        // A table that lacks it counts as standard only if the user has chosen it with `--table`.
+        // The default route uses the aggregate ID as the message key, so a sink without keys, such
+        // as RabbitMQ, does not need that role. A table that lacks it counts as standard
+        // only if the user has chosen it with `--table`.
         let is_needed = |role: &Role| {
             self.sink.as_ref().is_none_or(CommandLineSink::has_message_keys)
                 || *role != Role::AggregateId
@@ -115,7 +121,8 @@ impl DiscoveredSetup {
         let is_standard = is_named_and_sufficient || has_default_columns(table, &STANDARD_ROLES);
         self.layout = match Guess::of(table) {
             guess if is_standard => {
-                // The event type is not a standard role, so its column may still have to be guessed.
+                // The event type is not a standard role, so its column may still have to be
+                // guessed.
                 let event_type = match guess {
                     Some(guess) if !has_default_columns(table, &[Role::EventType]) => {
                         guess.column(Role::EventType).map(str::to_owned)
@@ -139,12 +146,14 @@ impl DiscoveredSetup {
         };
     }
 
-    /// Fails unless the table can be relayed without a configuration file. A guessed mapping or a new table needs the user's
-    /// consent, which is given at a prompt, or with `--table` or `--create-table`.
+    /// Fails unless the table can be relayed without a configuration file. A guessed mapping or a
+    /// new table needs the user's consent, which is given at a prompt, or with `--table` or
+    /// `--create-table`.
     pub(super) fn confirm_table(&self, creates_table: bool) -> Result<(), Failure> {
         let table = &self.table;
         let example_command = self.example_command();
-        // A polling trial sets the status column only if it has a sink or `--slot`. Otherwise it falls back to read-only queries.
+        // A polling trial sets the status column only if it has a sink or `--slot`. Otherwise it
+        // falls back to read-only queries.
         let may_update_rows = self.sink.is_some() || self.options.slot.is_some();
         let nonstandard = || {
             let columns = self.columns.join("`, `");
@@ -185,12 +194,14 @@ impl DiscoveredSetup {
         }
     }
 
-    /// Returns whether the search found no outbox table. This stays true after the trial has created one.
+    /// Returns whether the search found no outbox table. This stays true after the trial has
+    /// created one.
     pub(in crate::cli) fn lacks_table(&self) -> bool {
         matches!(self.layout, TableLayout::Missing)
     }
 
-    /// Returns whether polling may set the table's `processed_at` column, although the user has not asked for that.
+    /// Returns whether polling may set the table's `processed_at` column, although the user has not
+    /// asked for that.
     pub(super) fn may_set_status_column(&self) -> bool {
         self.options.poll && self.columns.iter().any(|it| it == PROCESSED_AT)
     }

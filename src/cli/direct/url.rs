@@ -1,7 +1,7 @@
 //! Separates the password from a URL that was given on the command line.
 //!
-//! Generated configuration files and printed commands show the remaining URL, and name an environment variable in place of
-//! the password.
+//! Generated configuration files and printed commands show the remaining URL, and name an
+//! environment variable in place of the password.
 
 use std::env;
 
@@ -20,7 +20,8 @@ pub(super) struct RedactedUrl {
 }
 
 impl RedactedUrl {
-    /// Takes a `url` from which the `password` is already removed. If it had none, this reads the environment variable `variable`.
+    /// Takes a `url` from which the `password` is already removed. If it had none, this reads the
+    /// environment variable `variable`.
     pub(super) fn new(url: String, password: Option<&Secret>, variable: &'static str) -> Self {
         let from_environment =
             || env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::new);
@@ -45,7 +46,8 @@ impl RedactedUrl {
                 let (user, _) = login.split_once(':')?;
                 Some(format!("{scheme}://{user}@{address}"))
             });
-        // For a URL without a password, the parser supplies RabbitMQ's default, `guest`. Ignore that, so that `AMQP_PASSWORD` applies.
+        // For a URL without a password, the parser supplies RabbitMQ's default, `guest`. Ignore
+        // that, so that `AMQP_PASSWORD` applies.
         let password = if url_without_password.is_some() { Some(&parsed.password) } else { None };
         let bare = url_without_password.unwrap_or_else(|| url.expose().to_owned());
 
@@ -53,7 +55,8 @@ impl RedactedUrl {
         Ok(Self::new(bare.replace('$', "%24"), password, "AMQP_PASSWORD"))
     }
 
-    /// Returns the prefix for a printed command, such as `PGPASSWORD=… `. It is empty unless the URL had a password.
+    /// Returns the prefix for a printed command, such as `PGPASSWORD=… `. It is empty unless the
+    /// URL had a password.
     pub(super) fn password_assignment(&self) -> String {
         if self.had_password_in_url {
             format!("{}=… ", self.password_variable)

@@ -1,5 +1,5 @@
-//! Escapes unprintable characters in log lines. Their fields can hold text from outbox rows, which must not be able to
-//! control the reader's terminal or forge a line.
+//! Escapes unprintable characters in log lines. Their fields can hold text from outbox rows, which
+//! must not be able to control the reader's terminal or forge a line.
 
 use std::fmt;
 
@@ -26,7 +26,8 @@ impl<'w> FormatFields<'w> for EscapedFields {
     }
 }
 
-/// Wraps a JSON formatter, and escapes the unprintable characters that it leaves. JSON escapes only those below U+0020.
+/// Wraps a JSON formatter, and escapes the unprintable characters that it leaves. JSON escapes only
+/// those below U+0020.
 pub(super) struct EscapedJson<F>(pub(super) F);
 
 impl<S, N, F> FormatEvent<S, N> for EscapedJson<F>
@@ -57,11 +58,12 @@ mod tests {
     use super::*;
     use crate::primitives::terminal::is_unprintable;
 
-    /// This has a clear-screen sequence, a newline, a C1 control character and a right-to-left override.
+    /// This has a clear-screen sequence, a newline, a C1 control character and a right-to-left
+    /// override.
     const UNPRINTABLE_TEXT: &str = "a\u{1b}[2J\n\u{9b}\u{202e}";
 
-    /// Logs the text in a span, a field and a message. Returns the line that `subscriber` has written to `file`, after
-    /// asserting that all of it is printable.
+    /// Logs the text in a span, a field and a message. Returns the line that `subscriber` has
+    /// written to `file`, after asserting that all of it is printable.
     fn log_and_read_line(
         subscriber: impl Subscriber + Send + Sync + 'static,
         file: &NamedTempFile,

@@ -1,7 +1,7 @@
 //! Keeps the paths that modules had in earlier releases working, after those modules were moved.
 //!
-//! A module's path is its log target, on which operators' log filters and saved searches depend. So a filter may use the
-//! *released* path, and the `target` of a JSON log line still shows it.
+//! A module's path is its log target, on which operators' log filters and saved searches depend. So
+//! a filter may use the *released* path, and the `target` of a JSON log line still shows it.
 
 use std::fmt;
 
@@ -12,7 +12,8 @@ use tracing_subscriber::registry::LookupSpan;
 
 const POSTGRES_PATH_PREFIX: &str = "pgoutbox::postgres::";
 
-/// Each entry has a folder of `postgres`, and the modules that were moved into it from `postgres` itself.
+/// Each entry has a folder of `postgres`, and the modules that were moved into it from `postgres`
+/// itself.
 const MOVED_MODULES: [(&str, &[&str]); 7] = [
     ("replication", &["pgoutput", "standbys", "walsender"]),
     ("table", &["scan"]),
@@ -80,7 +81,8 @@ mod tests {
     fn only_a_moved_module_has_another_released_path() {
         let moved = released_path("pgoutbox::postgres::source::wal::guard");
         assert_eq!(moved.as_deref(), Some("pgoutbox::postgres::wal::guard"));
-        // `gaps` only starts with the name of the moved module `gap`, and must not be mistaken for it.
+        // `gaps` only starts with the name of the moved module `gap`, and must not be mistaken for
+        // it.
         for path in ["pgoutbox::postgres::store::gaps", "pgoutbox::postgres::monitor", "rdkafka"] {
             assert_eq!(released_path(path), None);
         }

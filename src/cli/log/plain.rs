@@ -1,11 +1,12 @@
-//! Removes the fields that would not help a person from text log lines. JSON lines keep them for saved log searches.
+//! Removes the fields that would not help a person from text log lines. JSON lines keep them for
+//! saved log searches.
 
 use std::fmt;
 
 use tracing::field::{Field, Visit};
 
-/// Fields with an internal name or value, which are still logged because earlier releases had them. Other fields on the same
-/// log lines tell an operator what they need.
+/// Fields with an internal name or value, which are still logged because earlier releases had them.
+/// Other fields on the same log lines tell an operator what they need.
 const SUPERSEDED_FIELDS: [&str; 6] = ["again", "answer", "held_back", "pace", "unsettled", "was"];
 
 /// Wraps a visitor, and passes it the fields that are neither empty nor superseded.

@@ -1,4 +1,5 @@
-//! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked show`.
+//! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked
+//! show`.
 //!
 //! A [`ParkedEventSummary`] has an event's metadata. A [`ParkedRow`] has that summary in its field
 //! `line`, and adds the columns of the event's row.
@@ -50,8 +51,9 @@ pub(super) fn detail_lines(ParkedRow { line: event, columns }: &ParkedRow) -> Ve
     for (heading, command) in suggested_commands(event) {
         // The commands are long, so each goes below its heading, without a label.
         lines.push(StatusLine::unlabeled(heading));
-        // The command quotes the event's ID, which can contain a newline. A `StatusLine` would print that as a space, and the command
-        // would then name the wrong ID. So each line of the command becomes a `StatusLine` of its own.
+        // The command quotes the event's ID, which can contain a newline. A `StatusLine` would
+        // print that as a space, and the command would then name the wrong ID. So each line
+        // of the command becomes a `StatusLine` of its own.
         lines.extend(format!("  {command}").split('\n').map(StatusLine::unlabeled));
     }
     lines
@@ -64,7 +66,8 @@ fn type_and_id(ParkedEventSummary { event_type, id, .. }: &ParkedEventSummary) -
 fn describe_destination(
     ParkedEventSummary { sink, destination, .. }: &ParkedEventSummary,
 ) -> String {
-    // `label` only shortens a RabbitMQ destination with an empty routing key, from `exchange a, routing key ` to `exchange a`.
+    // `label` only shortens a RabbitMQ destination with an empty routing key, from `exchange a,
+    // routing key ` to `exchange a`.
     match (sink, Destination::label(destination)) {
         (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.
@@ -79,7 +82,8 @@ fn state_lines(event: &ParkedEventSummary) -> Vec<StatusLine> {
     let ParkedEventSummary { reason, code, attempts, first_tried_at, .. } = event;
     let mut lines = Vec::new();
     if let Some(reason) = reason {
-        // Append the error code unless the reason includes it, because the operator needs it for `--cause`.
+        // Append the error code unless the reason includes it, because the operator needs it for
+        // `--cause`.
         let code = code.as_ref().filter(|code| !reason.contains(code.as_str()));
         let code = code.map_or_else(String::new, |code| format!(" ({code})"));
         lines.push(StatusLine::new("reason", format!("{reason}{code}")).with_tone(Tone::Warning));
@@ -120,7 +124,8 @@ fn describe_skip(
     format!("{at}, by {by}: {}", skip_reason.as_deref().unwrap_or("-"))
 }
 
-/// Formats a column as `name = value`. A value that was not copied to the parking table is shown by its size.
+/// Formats a column as `name = value`. A value that was not copied to the parking table is shown by
+/// its size.
 fn column_line(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusLine {
     let value = match (value, omitted_bytes) {
         (Some(value), _) => truncate_with_ellipsis(value, MAX_VALUE_CHARS),
@@ -132,14 +137,16 @@ fn column_line(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> St
     StatusLine::new("", format!("{name} = {value}"))
 }
 
-/// Returns the commands with which an operator can resolve the event, each as a heading and the command.
+/// Returns the commands with which an operator can resolve the event, each as a heading and the
+/// command.
 fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)> {
     let table = qualified_name(&event.schema, &event.table);
     let selection = ["--table", &table, "--id", &event.id];
     let retry = PARKED_RETRY.with_args(selection);
     let skip = PARKED_SKIP.with_args(selection) + " --reason 'WHY'";
     match event.state {
-        // Skipping helps only if the event itself is the problem, rather than its destination or an earlier event.
+        // Skipping helps only if the event itself is the problem, rather than its destination or an
+        // earlier event.
         ParkedState::Parked | ParkedState::Halted if !event.may_be_skipped() => {
             vec![("to retry it now:", retry)]
         }
@@ -240,7 +247,8 @@ mod tests {
             omitted_bytes,
         };
         let three_mib = 3 * 1024 * 1024;
-        // The first column has a value, the second is NULL, and the third was not copied to the parking table.
+        // The first column has a value, the second is NULL, and the third was not copied to the
+        // parking table.
         let columns = vec![
             column("aggregate_type", Some("refund"), None),
             column("trace", None, None),

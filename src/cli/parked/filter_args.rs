@@ -1,13 +1,15 @@
-//! Defines the options that select events for the `parked` commands, and converts them to a [`ParkedFilter`].
+//! Defines the options that select events for the `parked` commands, and converts them to a
+//! [`ParkedFilter`].
 //!
-//! An event must match every given option. Without any, `list` shows all events. `retry` and `skip` change events, so they
-//! require at least one option, or an explicit `--all`.
+//! An event must match every given option. Without any, `list` shows all events. `retry` and `skip`
+//! change events, so they require at least one option, or an explicit `--all`.
 
 use clap::{ArgGroup, Args};
 
 use crate::relay::parked::ParkedFilter;
 
-/// Selects the parked events to list. An event must match every option, and without options, all events are listed.
+/// Selects the parked events to list. An event must match every option, and without options, all
+/// events are listed.
 #[derive(Clone, Debug, Args)]
 pub(super) struct FilterArgs {
     /// Only the event with this ID; can be repeated.
@@ -32,12 +34,14 @@ impl FilterArgs {
         let Self { id: ids, table, key, to, cause } = self;
         // A `ParkedFilter` without conditions selects nothing unless `all` is set.
         let all = ids.is_empty() && [&table, &key, &to, &cause].iter().all(|it| it.is_none());
-        // `held` is not a condition, and stays empty here. The relay later uses it to tell its store which matching events are in memory.
+        // `held` is not a condition, and stays empty here. The relay later uses it to tell its
+        // store which matching events are in memory.
         ParkedFilter { ids, key, to, cause, table, all, held: Vec::new() }
     }
 }
 
-/// Selects the parked events for `retry` and `skip`. These commands change events, so they require a filter or `--all`.
+/// Selects the parked events for `retry` and `skip`. These commands change events, so they require
+/// a filter or `--all`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("chosen")
     .args(["id", "table", "key", "to", "cause", "all"])

@@ -1,7 +1,9 @@
-//! Sends control requests to the `/parked` endpoint of a running relay or its shards, for `parked`, `resend` and `trace`.
+//! Sends control requests to the `/parked` endpoint of a running relay or its shards, for `parked`,
+//! `resend` and `trace`.
 //!
-//! Several relays on a host can be configured with the same port. So unless the operator has given `--url`, each request is
-//! preceded by a check that no other relay answers at the configured address.
+//! Several relays on a host can be configured with the same port. So unless the operator has given
+//! `--url`, each request is preceded by a check that no other relay answers at the configured
+//! address.
 
 use serde_json::Value;
 
@@ -28,7 +30,8 @@ pub(in crate::cli) struct RelayClient {
 }
 
 impl RelayClient {
-    /// Creates a client for `urls`, the values of `--url`. If there are none, it uses each selected shard's `http.listen`.
+    /// Creates a client for `urls`, the values of `--url`. If there are none, it uses each selected
+    /// shard's `http.listen`.
     pub(in crate::cli) fn new(config: &Config, urls: &[String]) -> Result<Self, Failure> {
         let peers: Result<Vec<_>, _> = match urls {
             [] => config.selected_shards().iter().map(configured_relay).collect(),
@@ -45,12 +48,13 @@ impl RelayClient {
         })
     }
 
-    /// Warns if a request would reach a relay that may not be the configured one. On a terminal, this then counts down so
-    /// that the operator can cancel, unless `skips_countdown` is set.
+    /// Warns if a request would reach a relay that may not be the configured one. On a terminal,
+    /// this then counts down so that the operator can cancel, unless `skips_countdown` is set.
     pub(super) async fn warn_of_other_relay(&self, skips_countdown: bool) {
         let mut warnings = Vec::new();
         for peer in &self.peers {
-            // An unreachable or certainly wrong relay needs no warning, because the request itself will fail.
+            // An unreachable or certainly wrong relay needs no warning, because the request itself
+            // will fail.
             if let Ok(status) = self.checked_status(peer).await {
                 warnings.extend(self.expected.mismatch_warning(&peer.url, &status));
             }
@@ -73,7 +77,8 @@ impl RelayClient {
         statuses
     }
 
-    /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another relay listens on the configured address.
+    /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another
+    /// relay listens on the configured address.
     async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
         let answer =
             peer.get("/status").await.map_err(|error| request_failure(&peer.url, error))?;
@@ -84,7 +89,8 @@ impl RelayClient {
         Ok(status)
     }
 
-    /// Sends the request to every shard and sums the answers. If a shard fails, this fails after it has tried the others.
+    /// Sends the request to every shard and sums the answers. If a shard fails, this fails after it
+    /// has tried the others.
     pub(in crate::cli) async fn send_request(
         &self,
         request: &ParkedRequest,
@@ -96,9 +102,11 @@ impl RelayClient {
                 Ok(answer) => {
                     sum.events += answer.events;
                     sum.keys += answer.keys;
-                    // For a skip, `in_doubt` counts the events that were sent without an acknowledgement, so a broker may have them.
+                    // For a skip, `in_doubt` counts the events that were sent without an
+                    // acknowledgement, so a broker may have them.
                     sum.in_doubt += answer.in_doubt;
-                    // For a lookup by `trace`, `waiting` counts the events that were rejected, or wait behind a rejected event.
+                    // For a lookup by `trace`, `waiting` counts the events that were rejected, or
+                    // wait behind a rejected event.
                     sum.waiting += answer.waiting;
                 }
                 Err(failure) => failures.push(failure),

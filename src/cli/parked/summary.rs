@@ -1,7 +1,8 @@
-//! Formats the summary that `parked list` prints on a terminal: the total, a table with one row per blocked ordering key,
-//! and then each cause with its fix.
+//! Formats the summary that `parked list` prints on a terminal: the total, a table with one row per
+//! blocked ordering key, and then each cause with its fix.
 //!
-//! A [`ParkedEventSummary`] is one parked event. A key's *cause* is the error code of its first event.
+//! A [`ParkedEventSummary`] is one parked event. A key's *cause* is the error code of its first
+//! event.
 
 use std::collections::{HashMap, HashSet};
 
@@ -27,13 +28,15 @@ pub(super) struct BlockedKeys {
     cause_filter: Option<String>,
     /// The first event of each key and its number of events, oldest first.
     keys: Vec<(ParkedEventSummary, u64)>,
-    /// The index in `keys` of each group. A group is identified by its sink, table and ordering key, and by whether its
-    /// events are dead letters. Those block nothing, so they are grouped separately.
+    /// The index in `keys` of each group. A group is identified by its sink, table and ordering
+    /// key, and by whether its events are dead letters. Those block nothing, so they are
+    /// grouped separately.
     index: HashMap<(QueueIdentity, bool), usize>,
 }
 
 impl BlockedKeys {
-    /// Creates an empty summary. With a `cause`, it shows only the keys whose first event has that error code.
+    /// Creates an empty summary. With a `cause`, it shows only the keys whose first event has that
+    /// error code.
     pub(super) fn with_cause(cause: Option<String>) -> Self {
         Self { cause_filter: cause, ..Self::default() }
     }
@@ -41,7 +44,8 @@ impl BlockedKeys {
     /// Counts an event under its key. Events must be added oldest first.
     pub(super) fn add(&mut self, event: ParkedEventSummary) {
         let group = (queue_identity(&event), event.state == ParkedState::Dead);
-        // A new group gets the index just past the end of `keys`, so the lookup below misses and the group is appended there.
+        // A new group gets the index just past the end of `keys`, so the lookup below misses and
+        // the group is appended there.
         let position = *self.index.entry(group).or_insert(self.keys.len());
         match self.keys.get_mut(position) {
             Some((_, events)) => *events += 1,
@@ -49,7 +53,8 @@ impl BlockedKeys {
         }
     }
 
-    /// Formats the summary with at most `limit` table rows. Returns `None` if there is no key to show.
+    /// Formats the summary with at most `limit` table rows. Returns `None` if there is no key to
+    /// show.
     pub(super) fn lines(&self, limit: usize, now: Timestamp) -> Option<Vec<StatusLine>> {
         let is_selected = |first| {
             self.cause_filter
@@ -86,8 +91,8 @@ impl BlockedKeys {
     }
 }
 
-/// Returns the event's error code. The placeholders stand for a rejection without a code, and for an event that was parked
-/// without a delivery attempt of its own.
+/// Returns the event's error code. The placeholders stand for a rejection without a code, and for
+/// an event that was parked without a delivery attempt of its own.
 fn cause_label(event: &ParkedEventSummary) -> &str {
     event.code.as_deref().unwrap_or(if event.reason.is_some() { "(rejected)" } else { "(waiting)" })
 }
@@ -123,7 +128,8 @@ fn table_lines(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
     rows.into_iter().map(line).map(StatusLine::unlabeled).collect()
 }
 
-/// Formats the reason and the fix of the oldest event for each combination of error code, sink and destination.
+/// Formats the reason and the fix of the oldest event for each combination of error code, sink and
+/// destination.
 fn cause_lines<'a>(events: impl Iterator<Item = &'a ParkedEventSummary>) -> Vec<StatusLine> {
     let mut seen = HashSet::new();
     let mut lines = Vec::new();

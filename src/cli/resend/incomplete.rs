@@ -1,8 +1,8 @@
-//! Implements `resend --incomplete`, which repairs incomplete keys by resending them, and `resend --dismiss`, which removes
-//! them from the stored list without a resend.
+//! Implements `resend --incomplete`, which repairs incomplete keys by resending them, and `resend
+//! --dismiss`, which removes them from the stored list without a resend.
 //!
-//! An *entry* of that list names one incomplete key. An entry without a key stands for a whole table.
-//! `ResendJobs` gives access to that list and to the resend jobs in the database.
+//! An *entry* of that list names one incomplete key. An entry without a key stands for a whole
+//! table. `ResendJobs` gives access to that list and to the resend jobs in the database.
 
 use super::ResendArgs;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
@@ -16,7 +16,8 @@ use crate::primitives::terminal::escape;
 use crate::primitives::unit::counted;
 
 impl ResendArgs {
-    /// Resends the selected entries, and fails if any stay incomplete. A failed resend does not stop the others.
+    /// Resends the selected entries, and fails if any stay incomplete. A failed resend does not
+    /// stop the others.
     ///
     /// `has_all_shards` is `false` if `--shard` limits the resends to one shard of a set.
     pub(super) async fn repair_incomplete_keys(
@@ -33,7 +34,8 @@ impl ResendArgs {
         print_entries("incomplete", &entries)?;
 
         let mut first_failure = None;
-        // Several entries can share a resend. Each item has the options of one resend, and the entries that it should repair.
+        // Several entries can share a resend. Each item has the options of one resend, and the
+        // entries that it should repair.
         for (options, mut covered_entries) in ResendOptions::plan_repairs(&entries) {
             let resend = async {
                 // There is no plan if the options neither have a filter nor ask for all events.
@@ -46,14 +48,17 @@ impl ResendArgs {
             if let Err(failure) = resend.await {
                 first_failure.get_or_insert(failure);
             } else if !self.dry_run {
-                // The latest job is the resend that has just ended. If an operator has canceled it, start no further ones.
+                // The latest job is the resend that has just ended. If an operator has canceled it,
+                // start no further ones.
                 let job = jobs.latest().await?;
                 if job.is_canceled {
                     break;
                 }
-                // The relay normally removes the entries that it has repaired. An entry for a whole table can be left over, because the
-                // shard that recorded it may no longer exist after a reshard. Remove those entries here, but only if all shards have
-                // taken part, because otherwise only part of the table was resent.
+                // The relay normally removes the entries that it has repaired. An entry for a whole
+                // table can be left over, because the shard that recorded it may no
+                // longer exist after a reshard. Remove those entries here, but only if all shards
+                // have taken part, because otherwise only part of the table was
+                // resent.
                 covered_entries.retain(|entry| entry.key.is_none() && has_all_shards);
                 jobs.dismiss(covered_entries).await?;
             }
@@ -81,7 +86,8 @@ impl ResendArgs {
         jobs: &ResendJobs,
         reason: &str,
     ) -> Result<(), Failure> {
-        // A failed repair suggests `--dismiss --reason WHY`. Reject that placeholder, in case the user has pasted the command unchanged.
+        // A failed repair suggests `--dismiss --reason WHY`. Reject that placeholder, in case the
+        // user has pasted the command unchanged.
         if matches!(reason.trim(), "" | "WHY") {
             return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
                 .fix("give a reason, such as `--reason 'consumer rebuilt'`"));
@@ -106,7 +112,8 @@ impl ResendArgs {
                 .table
                 .as_ref()
                 .is_none_or(|name| *name == entry.table.table || *name == entry.table.to_string());
-            // `--key` is the whole ordering key, or only its last part, which by default is the aggregate ID.
+            // `--key` is the whole ordering key, or only its last part, which by default is the
+            // aggregate ID.
             let last_part = entry.key.as_ref().and_then(|key| key.parts.last()?.clone());
             let matches_key =
                 self.key.is_none() || self.key == entry.key_name() || self.key == last_part;

@@ -1,6 +1,7 @@
 //! Formats the plan of a resend: how many events go to each destination, and how many are omitted.
 //!
-//! The numbers come from the plan's [forecast](super), and take account of a [redirect](super::redirect) such as `--to-topic`.
+//! The numbers come from the plan's [forecast](super), and take account of a
+//! [redirect](super::redirect) such as `--to-topic`.
 
 use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
 use crate::cli::screen::{StatusLine, Tone};
@@ -49,7 +50,8 @@ pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine>
 
 /// Describes the events that will not be sent, with one entry for each cause.
 pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
-    // An event for RabbitMQ can be redirected only to an exchange, and any other event only to a topic, subject or path.
+    // An event for RabbitMQ can be redirected only to an exchange, and any other event only to a
+    // topic, subject or path.
     let why_not_redirectable = match forecast.redirect {
         Some(ResendRedirect::Exchange(..)) => {
             "not routed to RabbitMQ, which a redirect to an exchange requires"
@@ -70,8 +72,9 @@ pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
 
 /// Describes the *uncertain* events: those that go to a webhook, and whose key has parked events.
 ///
-/// If the key was parked because the whole webhook was unavailable, the relay resends these events. If the webhook rejects that key
-/// in particular, the relay omits them. The forecast cannot tell which case applies.
+/// If the key was parked because the whole webhook was unavailable, the relay resends these events.
+/// If the webhook rejects that key in particular, the relay omits them. The forecast cannot tell
+/// which case applies.
 pub(super) fn possible_omission(forecast: &ResendForecast) -> String {
     let events = counted(forecast.uncertain, "event");
     format!("{events} whose key has parked events, if the webhook fails only for some keys")

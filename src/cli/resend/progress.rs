@@ -1,4 +1,5 @@
-//! Polls the stored progress of a resend and prints it until the resend ends, for `pgoutbox resend`.
+//! Polls the stored progress of a resend and prints it until the resend ends, for `pgoutbox
+//! resend`.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -17,17 +18,20 @@ use crate::primitives::unit::{counted, show_duration};
 use crate::report::resend::{ResendProgress, ResendStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Without a terminal, the output accumulates, so the progress is printed only once in this many polls.
+/// Without a terminal, the output accumulates, so the progress is printed only once in this many
+/// polls.
 const POLLS_PER_PRINT_WHEN_PIPED: u32 = 10;
 
 /// After this many polls without a change, the command checks that a relay is running.
 const MAX_UNCHANGED_POLLS: u32 = 3;
 
-/// The limit on the estimated remaining time, which keeps its conversion to a `Duration` from overflowing.
+/// The limit on the estimated remaining time, which keeps its conversion to a `Duration` from
+/// overflowing.
 const MAX_ESTIMATE_SECONDS: f64 = 1e9;
 
-/// Shows the progress of the latest resend until it ends. Fails if it leaves keys incomplete, or sends fewer events than
-/// `requirement` demands. It also fails if the resend stalls and `notify_relay` cannot reach a relay.
+/// Shows the progress of the latest resend until it ends. Fails if it leaves keys incomplete, or
+/// sends fewer events than `requirement` demands. It also fails if the resend stalls and
+/// `notify_relay` cannot reach a relay.
 ///
 /// On a terminal the progress replaces what was on the screen, so `plan` is repeated below it.
 pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
@@ -39,8 +43,9 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
     let is_terminal = io::stdout().is_terminal();
     let polls_per_print = if is_terminal { 1 } else { POLLS_PER_PRINT_WHEN_PIPED };
     let mut screen = Screen::redrawing();
-    // The progress is printed whenever `polls` is a multiple of `polls_per_print`. Without a terminal, the count starts at 1 to skip
-    // the first print, so that a short resend prints only its result.
+    // The progress is printed whenever `polls` is a multiple of `polls_per_print`. Without a
+    // terminal, the count starts at 1 to skip the first print, so that a short resend prints
+    // only its result.
     let mut polls: u32 = if is_terminal { 0 } else { 1 };
     let began = Timestamp::now();
     let mut sent_at_first_poll = None;
@@ -75,8 +80,9 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
         if is_over && incomplete_keys > 0 {
             let keys = counted(incomplete_keys, "key");
             let incomplete = IncompleteStatus::of(&jobs.incomplete().await?);
-            // `problem` describes the stored list of incomplete keys, and is `None` if that is empty. Only PostgreSQL stores such
-            // a list, so the fallback reports just the number of keys.
+            // `problem` describes the stored list of incomplete keys, and is `None` if that is
+            // empty. Only PostgreSQL stores such a list, so the fallback reports just
+            // the number of keys.
             let advice = incomplete.problem().unwrap_or_else(|| Advice {
                 cause: format!("{keys} kept failing, and may end with an old event"),
                 fix: "fix the receiver or the schema, then resend the events that were not sent"
@@ -96,7 +102,8 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
     }
 }
 
-/// Formats the progress. The rate comes from the `newly_sent` events that were sent in the last `elapsed_seconds`.
+/// Formats the progress. The rate comes from the `newly_sent` events that were sent in the last
+/// `elapsed_seconds`.
 fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<StatusLine> {
     let ResendProgress {
         sent,
@@ -107,8 +114,8 @@ fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> 
         ended_at,
         ..
     } = &job.progress;
-    // `sent` can exceed the planned total, `job.events`, because a resend also repeats the events that are written to its keys
-    // while it runs.
+    // `sent` can exceed the planned total, `job.events`, because a resend also repeats the events
+    // that are written to its keys while it runs.
     let mut text = format!("{sent} of {}", counted(job.events.max(*sent), "event"));
     if newly_sent > 0 && ended_at.is_none() {
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
@@ -139,7 +146,8 @@ fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> 
         lines.push(StatusLine::new("skipped", text).with_tone(Tone::Warning));
     }
 
-    // A canceled resend normally finishes the keys that it has begun. If it was stalled when it ended, it may not have done so.
+    // A canceled resend normally finishes the keys that it has begun. If it was stalled when it
+    // ended, it may not have done so.
     match (ended_at, stall_reason) {
         (Some(at), Some(why)) if job.is_canceled => {
             let text = format!("{at}; keys in progress may end with an old event: {why}");

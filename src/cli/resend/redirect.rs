@@ -1,7 +1,8 @@
-//! Defines the options, such as `--to-topic`, that *redirect* a resend from the routed destinations to another one.
+//! Defines the options, such as `--to-topic`, that *redirect* a resend from the routed destinations
+//! to another one.
 //!
-//! Their old names, such as `--topic`, are easily mistaken for filters. They still redirect, but cause a warning if that
-//! would mix other events into a destination that the routes also use.
+//! Their old names, such as `--topic`, are easily mistaken for filters. They still redirect, but
+//! cause a warning if that would mix other events into a destination that the routes also use.
 
 use clap::{ArgGroup, Args};
 
@@ -16,7 +17,8 @@ const HEADING: &str = "Redirecting (these options do not select events)";
 /// How many of the diverted destinations the warning names.
 const MAX_NAMED_DESTINATIONS: usize = 3;
 
-// A redirect requires the argument group `wanted` of `resend`, which has the options that select events.
+// A redirect requires the argument group `wanted` of `resend`, which has the options that select
+// events.
 #[derive(Debug, Default, Args)]
 #[command(
     group = ArgGroup::new("redirect")
@@ -31,8 +33,9 @@ pub(super) struct RedirectArgs {
     #[arg(long, value_name = "EXCHANGE", help_heading = HEADING)]
     to_exchange: Option<String>,
     /// With --to-exchange: override each event's routing key
-    // Despite `requires`, this option is also accepted with the old name `--exchange`. The group `redirect` makes `--exchange` and
-    // `--to-exchange` mutually exclusive, and clap does not demand a required option that is excluded by one on the command line.
+    // Despite `requires`, this option is also accepted with the old name `--exchange`. The group
+    // `redirect` makes `--exchange` and `--to-exchange` mutually exclusive, and clap does not
+    // demand a required option that is excluded by one on the command line.
     #[arg(long, value_name = "KEY", requires = "to_exchange", help_heading = HEADING)]
     pub(super) routing_key: Option<String>,
     // The remaining options are the old names.
@@ -47,7 +50,8 @@ pub(super) struct RedirectArgs {
 }
 
 impl RedirectArgs {
-    /// Returns the topic, subject or path of the redirect, under whichever name the option was given.
+    /// Returns the topic, subject or path of the redirect, under whichever name the option was
+    /// given.
     pub(super) fn topic(&self) -> Option<String> {
         [&self.to_topic, &self.topic, &self.subject, &self.path].into_iter().find_map(Clone::clone)
     }
@@ -56,12 +60,14 @@ impl RedirectArgs {
         self.to_exchange.clone().or_else(|| self.exchange.clone())
     }
 
-    /// Returns a warning if an option was given by its old name, and diverts events into a destination of the routes.
-    /// `forecast` counts the selected events by destination. An event is *diverted* if its route would send it elsewhere.
+    /// Returns a warning if an option was given by its old name, and diverts events into a
+    /// destination of the routes. `forecast` counts the selected events by destination. An
+    /// event is *diverted* if its route would send it elsewhere.
     pub(super) fn warning(&self, config: &Config, forecast: &ResendForecast) -> Option<String> {
         let (option, target) = self.old_option()?;
         let redirect = forecast.redirect.as_ref()?;
-        // The redirect *overlaps* the routes if one of them can send events to the same destination.
+        // The redirect *overlaps* the routes if one of them can send events to the same
+        // destination.
         if forecast.diverted == 0 || !redirect.overlaps(&config.routes) {
             return None;
         }

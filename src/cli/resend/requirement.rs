@@ -1,7 +1,9 @@
-//! Decides whether `pgoutbox resend` fails because it omits events, both from its forecast and from its result.
+//! Decides whether `pgoutbox resend` fails because it omits events, both from its forecast and from
+//! its result.
 //!
-//! The [forecast](super) counts the events that are expected to be sent (`sendable`), and those omitted for each cause. Some
-//! sendable events are `uncertain`, which means that the relay [may still omit them](possible_omission).
+//! The [forecast](super) counts the events that are expected to be sent (`sendable`), and those
+//! omitted for each cause. Some sendable events are `uncertain`, which means that the relay [may
+//! still omit them](possible_omission).
 
 use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;
@@ -14,8 +16,9 @@ use crate::routing::ResendRedirect;
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryRequirement {
-    /// No event need be sent, because the caller checks the result itself. For example, `audit --resend` only needs each row to get
-    /// a receipt, and a row that its route drops gets one without being sent.
+    /// No event need be sent, because the caller checks the result itself. For example, `audit
+    /// --resend` only needs each row to get a receipt, and a row that its route drops gets one
+    /// without being sent.
     Nothing,
     /// At least one event must be sent, which is the default.
     AnyEvent,
@@ -38,7 +41,8 @@ impl DeliveryRequirement {
             _ => return Ok(()),
         };
 
-        // `omissions` returns one phrase for each cause of omitted events, and `possible_omission` one for the uncertain events.
+        // `omissions` returns one phrase for each cause of omitted events, and `possible_omission`
+        // one for the uncertain events.
         let mut causes = omissions(forecast);
         let mut fixes = Vec::new();
         if forecast.uncertain > 0 {
@@ -69,8 +73,9 @@ impl DeliveryRequirement {
     pub(super) fn check_result(self, job: &ResendStatus) -> Result<(), Failure> {
         let progress = &job.progress;
         let keys_with_parked_events = progress.left_out;
-        // `job.events` is the planned total. `sent` can reach it despite an omission, because it includes events that were written during
-        // the resend. So this also checks for undeliverable events (`not_sent`) and for keys that were left out.
+        // `job.events` is the planned total. `sent` can reach it despite an omission, because it
+        // includes events that were written during the resend. So this also checks for
+        // undeliverable events (`not_sent`) and for keys that were left out.
         let has_omissions =
             progress.sent < job.events || progress.not_sent > 0 || keys_with_parked_events > 0;
         let summary = match self {
@@ -88,7 +93,8 @@ impl DeliveryRequirement {
         } else if job.is_canceled {
             ("the resend was canceled".to_owned(), "request it again".to_owned())
         } else {
-            // Nothing has failed, so the relay did not find the planned events, or does not resend events in their state.
+            // Nothing has failed, so the relay did not find the planned events, or does not resend
+            // events in their state.
             let cause = "their rows were deleted, or with Cassandra are skipped or dead events";
             (cause.to_owned(), "write new events for the keys".to_owned())
         };

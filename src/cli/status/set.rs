@@ -1,7 +1,7 @@
 //! Implements `pgoutbox status` for a set of shards, with one line per shard.
 //!
-//! The database reports which shards are running, on any host. A shard that answers on this host adds the details from
-//! its `/status` endpoint.
+//! The database reports which shards are running, on any host. A shard that answers on this host
+//! adds the details from its `/status` endpoint.
 
 use std::io;
 use std::process::ExitCode;
@@ -51,8 +51,8 @@ struct ShardAnswer {
     relay: Option<StatusSnapshot>,
 }
 
-/// Prints the status of every shard. With `watch`, it repeats until Ctrl-C. Otherwise, the exit code says whether all
-/// shards are ready.
+/// Prints the status of every shard. With `watch`, it repeats until Ctrl-C. Otherwise, the exit
+/// code says whether all shards are ready.
 pub(super) async fn run(
     config: &Config<PostgresConfig>,
     watch: bool,
@@ -84,15 +84,17 @@ pub(super) async fn run(
 impl SetAnswer {
     /// Queries the database, and then the endpoints of all shards concurrently.
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
-        // `parked_counts` has each shard's number of parked events, in the order of the shard indexes.
+        // `parked_counts` has each shard's number of parked events, in the order of the shard
+        // indexes.
         let (set, parked_counts) = overview(config).await?;
         let slots = slot_statistics(config).await.unwrap_or_default();
         let stored_shard_count = set.of;
         let configured_shard_count = config.source.sharding.own_shard.count;
-        // If the counts differ, the database describes another division of the outbox, and none of the configured shards is running.
+        // If the counts differ, the database describes another division of the outbox, and none of
+        // the configured shards is running.
         let shard_count_matches = stored_shard_count == configured_shard_count;
-        // `expected` recognizes this relay in a response of `/status`. `to_generic` only converts the PostgreSQL configuration to the
-        // `Config` that can hold either backend.
+        // `expected` recognizes this relay in a response of `/status`. `to_generic` only converts
+        // the PostgreSQL configuration to the `Config` that can hold either backend.
         let expected = ExpectedRelay::from_config(&config.to_generic());
 
         let read_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
@@ -103,7 +105,8 @@ impl SetAnswer {
                 expected.refuse_other_relay(&peer.url, &document)?;
                 Ok::<_, Failure>((document, status))
             };
-            // Both are `None` if the shard does not answer on this host, or if another relay answers at its port.
+            // Both are `None` if the shard does not answer on this host, or if another relay
+            // answers at its port.
             let (raw_status, parsed_status) = answer.await.ok().unzip();
 
             let running = shard_count_matches && !set.inactive.contains(&index);
@@ -160,8 +163,8 @@ impl SetAnswer {
 }
 
 impl ShardAnswer {
-    /// Whether the shard is running and reports that it is ready. A running shard that does not answer counts as ready,
-    /// because it may be on another host.
+    /// Whether the shard is running and reports that it is ready. A running shard that does not
+    /// answer counts as ready, because it may be on another host.
     fn is_ready(&self) -> bool {
         self.running && self.relay.as_ref().is_none_or(|it| it.relay.state.is_ready())
     }
@@ -193,8 +196,8 @@ impl ShardAnswer {
             }
         }
 
-        // Problems are sorted with the worst first. Those of the whole set are skipped here, because they are printed
-        // once, below the shards.
+        // Problems are sorted with the worst first. Those of the whole set are skipped here,
+        // because they are printed once, below the shards.
         let mut problems = self.relay.iter().flat_map(|status| &status.problems);
         let worst = problems.find(|problem| {
             !matches!(problem.kind, ProblemKind::ShardStopped | ProblemKind::Resharding)

@@ -1,5 +1,5 @@
-//! Routes, filters and formats one event for `pgoutbox tail`. The output shows the message that the relay would send
-//! and its destination, or the reason why the event would not be sent.
+//! Routes, filters and formats one event for `pgoutbox tail`. The output shows the message that the
+//! relay would send and its destination, or the reason why the event would not be sent.
 
 use std::borrow::Cow;
 
@@ -39,10 +39,12 @@ pub(super) struct TailFilter {
 pub(super) struct TailedEvent<'a> {
     row: OutboxEvent,
     transaction: Transaction,
-    /// The sink's name and the message that it would receive, or the reason why there is no message.
+    /// The sink's name and the message that it would receive, or the reason why there is no
+    /// message.
     routed: Result<(&'a str, RoutedEvent), NotSent>,
-    /// The sink's term for a destination, such as `topic` or `path`, and whether its messages have keys. This is `None` for RabbitMQ,
-    /// whose destinations are not single names, and for an event that would not be sent.
+    /// The sink's term for a destination, such as `topic` or `path`, and whether its messages have
+    /// keys. This is `None` for RabbitMQ, whose destinations are not single names, and for an
+    /// event that would not be sent.
     name_rules: Option<&'static NameRules>,
     /// The message key decoded to JSON, if the route encodes it as Avro.
     decoded_key: Option<Box<RawValue>>,
@@ -53,8 +55,8 @@ pub(super) struct TailedEvent<'a> {
 /// Explains why an event would not be sent.
 struct NotSent {
     reason: Failure,
-    /// What the relay would do with an undeliverable event. It is `None` if the configuration drops the event, because
-    /// `reason` already says so.
+    /// What the relay would do with an undeliverable event. It is `None` if the configuration
+    /// drops the event, because `reason` already says so.
     outcome: Option<OutcomeText>,
 }
 
@@ -76,7 +78,8 @@ impl<'a> TailedEvent<'a> {
     ) -> Self {
         let routed = match router.route(row.clone(), &transaction) {
             Routed::Deliver(event) => {
-                // `event.sink` wraps an index into the configuration's list of sink names and settings.
+                // `event.sink` wraps an index into the configuration's list of sink names and
+                // settings.
                 let sink = config.sinks.get(usize::from(event.sink.0));
                 Ok((sink.map_or("", |(name, _)| name), event))
             }
@@ -220,13 +223,15 @@ impl TailFilter {
     }
 }
 
-/// Explains an event that the configuration drops on purpose. Only the failure's message is used, not its class.
+/// Explains an event that the configuration drops on purpose. Only the failure's message is used,
+/// not its class.
 fn dropped_by_config(reason: &str) -> NotSent {
     NotSent { reason: Failure::new(FailureClass::Poison, reason), outcome: None }
 }
 
-/// Describes what the relay does, under the route's `policy`, with an event that is undeliverable for `reason`.
-/// The policies `Drop` and `DeadLetter` apply only to a poison event, which `drops_or_dead_letters` checks. They park any other event.
+/// Describes what the relay does, under the route's `policy`, with an event that is undeliverable
+/// for `reason`. The policies `Drop` and `DeadLetter` apply only to a poison event, which
+/// `drops_or_dead_letters` checks. They park any other event.
 fn describe_outcome(policy: &RejectionPolicy, reason: &Failure) -> OutcomeText {
     match policy {
         RejectionPolicy::Halt => OutcomeText {
@@ -275,7 +280,8 @@ fn format_headers(headers: &Headers) -> String {
     headers.iter().map(header).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the payload for display. Long text is truncated and followed by its size. Binary data shows only its size.
+/// Returns the payload for display. Long text is truncated and followed by its size. Binary data
+/// shows only its size.
 fn payload_excerpt(payload: Option<&[u8]>) -> String {
     let Some(payload) = payload else { return "null".to_owned() };
     let size = || show_bytes(payload.len() as f64);

@@ -1,15 +1,18 @@
 //! Formats the report of `pgoutbox verify` as text.
 //!
-//! A summary comes first. Each kind of *deviation* between the outbox and Kafka, such as missing or duplicate events,
-//! follows with its count, examples and fixes. A line with an empty label continues the section above it.
+//! A summary comes first. Each kind of *deviation* between the outbox and Kafka, such as missing or
+//! duplicate events, follows with its count, examples and fixes. A line with an empty label
+//! continues the section above it.
 //!
 //! These fields of a [`VerifyReport`] need an explanation:
 //!
 //! - `stale`: the keys whose last record in Kafka is a duplicate of an older event.
 //! - `copies`: the duplicate records.
-//! - `missing` and `absent`: the events that are not in Kafka. Absent ones have a valid reason, such as being parked.
-//! - `elsewhere`: the events that an earlier configuration dropped or sent to another destination. Of these, `found` have a record
-//!   there, and `unverified` went to a destination that cannot be read back.
+//! - `missing` and `absent`: the events that are not in Kafka. Absent ones have a valid reason,
+//!   such as being parked.
+//! - `elsewhere`: the events that an earlier configuration dropped or sent to another destination.
+//!   Of these, `found` have a record there, and `unverified` went to a destination that cannot be
+//!   read back.
 //! - `not_read`: the number of events for each sink other than Kafka, which cannot be read back.
 //! - `notes`: the checks that were skipped.
 
@@ -91,7 +94,8 @@ pub(super) fn format_report(report: &VerifyReport) -> Vec<StatusLine> {
     lines
 }
 
-/// Returns the line with the overall result. It says "ok" only if events were compared and no check was skipped.
+/// Returns the line with the overall result. It says "ok" only if events were compared and no check
+/// was skipped.
 fn summary(report: &VerifyReport) -> StatusLine {
     let line = |text: String, tone| StatusLine::new("result", text).with_tone(tone);
     if !report.has_passed() {
@@ -105,7 +109,8 @@ fn summary(report: &VerifyReport) -> StatusLine {
         return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
     }
 
-    // The check has passed, so all of `report.events` were found. Those found in the topic of an earlier configuration count too.
+    // The check has passed, so all of `report.events` were found. Those found in the topic of an
+    // earlier configuration count too.
     let elsewhere = &report.elsewhere;
     let found_count = report.events + elsewhere.found;
     let found = counted(found_count, "event");
@@ -143,8 +148,8 @@ fn describe_scope(report: &VerifyReport) -> String {
     format!("{events} with {records} in {topics}")
 }
 
-/// Appends the section for one kind of deviation. If it did not occur, that is only `text_if_none`. Otherwise, it is
-/// `text` in the color of `tone`, followed by examples.
+/// Appends the section for one kind of deviation. If it did not occur, that is only `text_if_none`.
+/// Otherwise, it is `text` in the color of `tone`, followed by examples.
 fn push_deviation(
     lines: &mut Vec<StatusLine>,
     label: &'static str,
@@ -165,7 +170,8 @@ fn push_deviation(
     }
 }
 
-/// Formats an example as `id ID, key KEY, TOPIC/PARTITION@OFFSET, TIME`, without the parts that it lacks.
+/// Formats an example as `id ID, key KEY, TOPIC/PARTITION@OFFSET, TIME`, without the parts that it
+/// lacks.
 fn format_example(example: &VerifyExample) -> String {
     let VerifyExample { id, key, topic, partition, offset, time, .. } = example;
     let mut text = format!("id {}", id.as_deref().unwrap_or("unknown"));
@@ -186,7 +192,8 @@ fn fix_lines(deviation: &Deviation) -> impl Iterator<Item = StatusLine> {
     deviation.fixes.iter().map(|command| StatusLine::new("", format!("fix: `{command}`")))
 }
 
-/// Returns the line that counts the events that are not expected in Kafka, by reason, or `None` if there are none.
+/// Returns the line that counts the events that are not expected in Kafka, by reason, or `None` if
+/// there are none.
 fn excluded_line(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [

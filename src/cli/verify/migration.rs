@@ -1,5 +1,6 @@
-//! Formats the report of `pgoutbox verify --migration`, which compares Debezium's records with those that the relay
-//! would send. A summary comes first, and then each difference with examples and the setting that causes it.
+//! Formats the report of `pgoutbox verify --migration`, which compares Debezium's records with
+//! those that the relay would send. A summary comes first, and then each difference with examples
+//! and the setting that causes it.
 
 use crate::admin::verify::migration::{Difference, DifferenceGroup, MigrationReport};
 use crate::cli::screen::{StatusLine, Tone};
@@ -48,7 +49,8 @@ pub(super) fn format_report(report: &MigrationReport) -> Vec<StatusLine> {
     lines
 }
 
-/// Returns the line with the overall result. It says "ok" only if every record had its row and no check was skipped.
+/// Returns the line with the overall result. It says "ok" only if every record had its row and no
+/// check was skipped.
 fn summary(report: &MigrationReport) -> StatusLine {
     let compared = report.with_row + report.without_row;
     let records = counted(compared, "record");
@@ -69,8 +71,8 @@ fn summary(report: &MigrationReport) -> StatusLine {
     StatusLine::new("result", text).with_tone(tone)
 }
 
-/// Formats a difference that a group of records shares: its description, examples and fix. The label is the part of
-/// the record that differs, such as the key.
+/// Formats a difference that a group of records shares: its description, examples and fix. The
+/// label is the part of the record that differs, such as the key.
 fn difference_lines(group: &DifferenceGroup) -> [StatusLine; 3] {
     let Difference { part, message, setting, fix } = &group.difference;
     let examples =
@@ -90,7 +92,8 @@ fn difference_lines(group: &DifferenceGroup) -> [StatusLine; 3] {
     ]
 }
 
-/// Lists the first [`MAX_TOPICS_PER_LINE`] names, followed by the number of those that are left out.
+/// Lists the first [`MAX_TOPICS_PER_LINE`] names, followed by the number of those that are left
+/// out.
 fn format_topic_list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let mut names = names.into_iter().map(|name| format!("`{name}`"));
     let shown = Vec::from_iter(names.by_ref().take(MAX_TOPICS_PER_LINE)).join(", ");

@@ -1,5 +1,6 @@
-//! Formats the parts of the `pgoutbox verify` report that are derived from receipts: why events are missing, and where
-//! an earlier configuration sent other events. The module `lines` inserts them into the report.
+//! Formats the parts of the `pgoutbox verify` report that are derived from receipts: why events are
+//! missing, and where an earlier configuration sent other events. The module `lines` inserts them
+//! into the report.
 //!
 //! A line with an empty label continues the section above it.
 
@@ -7,7 +8,8 @@ use crate::admin::verify::{EarlierDestination, ElsewhereResult, EventsElsewhere,
 use crate::cli::screen::StatusLine;
 use crate::primitives::unit::counted;
 
-/// The maximum number of earlier destinations in the text output. This limit does not apply to `--json`.
+/// The maximum number of earlier destinations in the text output. This limit does not apply to
+/// `--json`.
 const MAX_DESTINATION_LINES: usize = 10;
 
 /// Returns a line for each cause that applies to at least one missing event.
@@ -22,7 +24,8 @@ pub(super) fn missing_cause_lines(causes: &MissingCauses) -> Vec<StatusLine> {
             "delivered to an earlier topic, and no longer there; it may have been recreated or truncated",
         ),
         (
-            // A trial without a sink prints its events. If it has used the relay's slot, the relay never sees those events.
+            // A trial without a sink prints its events. If it has used the relay's slot, the relay
+            // never sees those events.
             causes.printed,
             "only printed, through sink `stdout`; a trial with `pgoutbox run --url` may have taken over from the relay",
         ),
@@ -45,8 +48,8 @@ pub(super) fn missing_cause_lines(causes: &MissingCauses) -> Vec<StatusLine> {
         .collect()
 }
 
-/// Returns the section on events that an earlier configuration dropped or sent to another destination, with a line per
-/// destination. It is empty if there are no such events.
+/// Returns the section on events that an earlier configuration dropped or sent to another
+/// destination, with a line per destination. It is empty if there are no such events.
 pub(super) fn earlier_destination_lines(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
     if elsewhere.count == 0 {
         return Vec::new();

@@ -1,25 +1,28 @@
-//! Lists the metrics that alert rules can check, with their names and units. The rule parser and the alert messages
-//! use this list, and `service::status` measures the values.
+//! Lists the metrics that alert rules can check, with their names and units. The rule parser and
+//! the alert messages use this list, and `service::status` measures the values.
 
 use crate::primitives::unit::{show_bytes, show_seconds};
 
-/// A metric that alert rules compare with a threshold. If it is also exported to Prometheus, it has the same name
-/// there, with the prefix `pgoutbox_`.
+/// A metric that alert rules compare with a threshold. If it is also exported to Prometheus, it has
+/// the same name there, with the prefix `pgoutbox_`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlertMetric {
     WindowEvents,
     WindowBytes,
-    /// This is 1 while the relay has stopped reading, because the window is full of events that cannot be delivered.
+    /// This is 1 while the relay has stopped reading, because the window is full of events that
+    /// cannot be delivered.
     WindowFull,
     /// The number of events in `pgoutbox.parked` that still have to be sent.
     ParkedEvents,
     ParkedBytes,
     ParkedKeys,
-    /// How full `pgoutbox.parked` is. The table has one limit on events and one on bytes, and this is the larger of the two fractions.
+    /// How full `pgoutbox.parked` is. The table has one limit on events and one on bytes, and this
+    /// is the larger of the two fractions.
     ParkedShare,
     /// The number of dead events in `pgoutbox.parked`, which no destination has received.
     DeadEvents,
-    /// The number of events that are held in memory because they were rejected, or wait behind a rejected event.
+    /// The number of events that are held in memory because they were rejected, or wait behind a
+    /// rejected event.
     WaitingEvents,
     /// The time since the oldest unsettled event was committed.
     OldestUnacknowledgedSeconds,
@@ -31,7 +34,8 @@ pub enum AlertMetric {
     SlotUnreadWalBytes,
     /// The age of the oldest WAL that is not confirmed.
     SlotLagSeconds,
-    /// How far a relay that reads Cassandra is behind, not counting the `delay` for which it deliberately leaves new rows unread.
+    /// How far a relay that reads Cassandra is behind, not counting the `delay` for which it
+    /// deliberately leaves new rows unread.
     LagSeconds,
     /// The number of Cassandra buckets that have rows, but that the relay does not read.
     UnreadBuckets,
@@ -54,7 +58,8 @@ pub enum AlertMetric {
     OtherPrimaries,
     /// This is 1 while this instance, or another instance of the same relay, is streaming.
     RelayActive,
-    /// How long events have been waiting without any being acknowledged. It is 0 while no event waits.
+    /// How long events have been waiting without any being acknowledged. It is 0 while no event
+    /// waits.
     SecondsSinceDelivery,
     /// How long the confirmed position has not moved although the WAL grew.
     SecondsSinceConfirm,
@@ -70,7 +75,8 @@ pub enum AlertMetric {
     /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,
     Halted,
-    /// This is 1 while PostgreSQL treats the relay as a synchronous standby, so that commits wait for it.
+    /// This is 1 while PostgreSQL treats the relay as a synchronous standby, so that commits wait
+    /// for it.
     WalsenderSynchronous,
     /// This is 1 while the publication omits something that the relay needs.
     PublicationGap,
@@ -80,7 +86,8 @@ pub enum AlertMetric {
     ManualTableGaps,
     /// The number of processed rows without a receipt.
     UnaccountedRows,
-    /// The number of keys, and of whole tables, whose resend may have stopped before their newest event.
+    /// The number of keys, and of whole tables, whose resend may have stopped before their newest
+    /// event.
     IncompleteKeys,
     /// How far the audit is behind the processed rows.
     AuditLagSeconds,
@@ -102,7 +109,8 @@ pub enum AlertMetric {
     ReloadRefused,
 }
 
-/// The unit of a metric, which determines how its thresholds are parsed and its values are displayed.
+/// The unit of a metric, which determines how its thresholds are parsed and its values are
+/// displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     Count,
@@ -193,7 +201,8 @@ impl AlertMetric {
         self.entry().map_or(Unit::Count, |(.., unit)| unit)
     }
 
-    /// Whether the metric exists for the relay's source, which is Cassandra if `is_cassandra` and PostgreSQL otherwise.
+    /// Whether the metric exists for the relay's source, which is Cassandra if `is_cassandra` and
+    /// PostgreSQL otherwise.
     pub fn applies_to_source(self, is_cassandra: bool) -> bool {
         let needs_postgres = self.name().starts_with("slot_")
             || matches!(
@@ -226,7 +235,8 @@ impl AlertMetric {
         METRICS.iter().find(|(_, name, _)| *name == wanted).map(|(metric, ..)| *metric)
     }
 
-    /// Formats `value` in this metric's unit, such as `1.5GiB`. Counts are rounded to one decimal, and fractions to two.
+    /// Formats `value` in this metric's unit, such as `1.5GiB`. Counts are rounded to one decimal,
+    /// and fractions to two.
     pub fn format_value(self, value: f64) -> String {
         match self.unit() {
             Unit::Count => format!("{}", (value * 10.0).round() / 10.0),
@@ -235,7 +245,8 @@ impl AlertMetric {
             Unit::Bytes => show_bytes(value),
             Unit::Seconds => show_seconds(value),
             Unit::WalStatus => {
-                // The value is an index into `WAL_STATUSES`. A fraction is rounded up, and an index that is too large means `lost`.
+                // The value is an index into `WAL_STATUSES`. A fraction is rounded up, and an index
+                // that is too large means `lost`.
                 let mut indexed_statuses = WAL_STATUSES.into_iter().zip(0_u8..);
                 let found = indexed_statuses.find(|(_, index)| f64::from(*index) >= value);
                 found.map_or("lost", |(status, _)| status).to_owned()

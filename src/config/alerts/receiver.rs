@@ -1,8 +1,9 @@
-//! Parses the URL, credentials and TLS settings of an HTTP server. The alert receivers, `alerts.alertmanager` and
-//! `alerts.webhook`, share this format with the HTTP sink and the schema registries.
+//! Parses the URL, credentials and TLS settings of an HTTP server. The alert receivers,
+//! `alerts.alertmanager` and `alerts.webhook`, share this format with the HTTP sink and the schema
+//! registries.
 //!
-//! Only the scheme, host and port of an address are ever shown: user, password, path and query may each
-//! be a secret.
+//! Only the scheme, host and port of an address are ever shown: user, password, path and query may
+//! each be a secret.
 
 use hyper::Uri;
 
@@ -72,8 +73,8 @@ pub(super) fn parse_receiver(
     Ok(ReceiverConfig { kind, url, address, credentials, tls })
 }
 
-/// Parses an endpoint, which is either a URL or a map with `url`, credentials and `tls`. The error for an invalid URL
-/// suggests `example_url`.
+/// Parses an endpoint, which is either a URL or a map with `url`, credentials and `tls`. The error
+/// for an invalid URL suggests `example_url`.
 pub(in crate::config) fn parse_endpoint(
     field: &Field<'_>,
     example_url: &str,
@@ -88,8 +89,8 @@ pub(in crate::config) fn parse_endpoint(
     )
 }
 
-/// Parses the keys of an endpoint from a map that may also have other keys. Explicit credentials override those in
-/// the URL.
+/// Parses the keys of an endpoint from a map that may also have other keys. Explicit credentials
+/// override those in the URL.
 pub(in crate::config) fn parse_endpoint_settings(
     fields: &Fields<'_>,
     example_url: &str,
@@ -105,7 +106,8 @@ pub(in crate::config) fn parse_endpoint_settings(
     Ok(EndpointConfig { url, address, credentials, tls })
 }
 
-/// Parses `username` and `password`, or `bearer_token`, from `fields`, which are the entries of the map `field`.
+/// Parses `username` and `password`, or `bearer_token`, from `fields`, which are the entries of the
+/// map `field`.
 fn parse_credentials(
     field: &Field<'_>,
     fields: &Fields<'_>,
@@ -123,7 +125,8 @@ fn parse_credentials(
     }
 }
 
-/// Parses a URL, and returns the `url`, `address` and `credentials` of an [`EndpointConfig`], in that order.
+/// Parses a URL, and returns the `url`, `address` and `credentials` of an [`EndpointConfig`], in
+/// that order.
 fn parse_url(
     field: &Field<'_>,
     example_url: &str,
@@ -148,7 +151,8 @@ fn parse_url(
     let credentials = userinfo.map(|userinfo| parse_userinfo(field, userinfo)).transpose()?;
     let has_path_or_query = url.trim_end_matches('/') != address;
     if has_path_or_query || credentials.is_some() {
-        // These parts may be secret, so tell `config show` to print the address and redact the rest.
+        // These parts may be secret, so tell `config show` to print the address and redact the
+        // rest.
         let visible_prefix = format!("{address}/");
         field.context.annotations.record_secret(field, &visible_prefix);
     }
@@ -165,7 +169,8 @@ fn parse_userinfo(field: &Field<'_>, userinfo: &str) -> Result<Credentials, Conf
     Ok(Credentials::Password { username, password: Secret::new(password) })
 }
 
-/// Returns `(is_tls, host, port)` for a connection to `url`, or `None` if its host or port is invalid.
+/// Returns `(is_tls, host, port)` for a connection to `url`, or `None` if its host or port is
+/// invalid.
 pub(crate) fn http_address(url: &Uri) -> Option<(bool, &str, u16)> {
     let authority = url.authority()?;
     let host = url.host()?;

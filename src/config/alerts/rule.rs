@@ -1,4 +1,5 @@
-//! Defines the default alert rules, and parses `alerts.rules`, whose entries override or disable them, or add new ones.
+//! Defines the default alert rules, and parses `alerts.rules`, whose entries override or disable
+//! them, or add new ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +26,8 @@ const KEYS: [&str; 10] = [
 /// The maximum number of entries in `alerts.rules`, which is far more than a relay needs.
 const MAX_RULES: usize = 200;
 
-/// How long a metric must stay healthy before its alert resolves, unless the rule sets `clear_after`.
+/// How long a metric must stay healthy before its alert resolves, unless the rule sets
+/// `clear_after`.
 const DEFAULT_CLEAR_AFTER: Duration = Duration::from_secs(10);
 
 // Thresholds are in bytes or seconds.
@@ -34,8 +36,9 @@ const GIB: f64 = 1024.0 * MIB;
 const MINUTE: f64 = 60.0;
 const HOUR: f64 = 60.0 * MINUTE;
 
-/// A row of [`DEFAULTS`]. Its columns are the rule's name, its page in `docs/runbooks`, the severity, the metric, the
-/// bound, the threshold, the clear threshold, and the seconds for which the condition must hold before the alert fires.
+/// A row of [`DEFAULTS`]. Its columns are the rule's name, its page in `docs/runbooks`, the
+/// severity, the metric, the bound, the threshold, the clear threshold, and the seconds for which
+/// the condition must hold before the alert fires.
 type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u64);
 
 /// The default rules, which must match those in `deploy/prometheus`.
@@ -112,8 +115,8 @@ impl AlertRule {
     }
 }
 
-/// Returns the effective rules of the `alerts` section. A configured rule that overrides a default takes its position,
-/// the other configured rules follow, and disabled rules are removed.
+/// Returns the effective rules of the `alerts` section. A configured rule that overrides a default
+/// takes its position, the other configured rules follow, and disabled rules are removed.
 pub(super) fn parse_rules(
     fields: &Fields<'_>,
     runbooks: &str,
@@ -159,7 +162,8 @@ pub(super) fn parse_rules(
     Ok(rules)
 }
 
-/// Looks up the metric `name`, which may have the prefix that it has in Prometheus. An error points to `field`'s key.
+/// Looks up the metric `name`, which may have the prefix that it has in Prometheus. An error points
+/// to `field`'s key.
 fn find_metric(name: &str, field: &Field<'_>) -> Result<M, ConfigError> {
     let unprefixed = name.strip_prefix("pgoutbox_").unwrap_or(name);
     M::from_name(unprefixed).ok_or_else(|| {
@@ -168,8 +172,8 @@ fn find_metric(name: &str, field: &Field<'_>) -> Result<M, ConfigError> {
     })
 }
 
-/// Parses one rule, and returns it with whether it is enabled. If it overrides a default rule, it inherits the settings
-/// that it omits.
+/// Parses one rule, and returns it with whether it is enabled. If it overrides a default rule, it
+/// inherits the settings that it omits.
 fn parse_rule(
     metric: M,
     field: &Field<'_>,
@@ -223,8 +227,9 @@ fn parse_rule(
     Ok((rule, is_enabled))
 }
 
-/// Finds the default rule for `metric` that a configured rule overrides. If the configured rule has a `name`, that must
-/// match. Otherwise, it overrides the metric's only default or, among several, the one with the same severity.
+/// Finds the default rule for `metric` that a configured rule overrides. If the configured rule has
+/// a `name`, that must match. Otherwise, it overrides the metric's only default or, among several,
+/// the one with the same severity.
 fn find_overridden_default<'a>(
     metric: M,
     name: Option<&str>,
@@ -242,8 +247,8 @@ fn find_overridden_default<'a>(
     }
 }
 
-/// Returns a rule's bound, threshold and clear threshold. Without `above` or `below`, they come from the `default` rule.
-/// With either, the clear threshold defaults to the threshold itself.
+/// Returns a rule's bound, threshold and clear threshold. Without `above` or `below`, they come
+/// from the `default` rule. With either, the clear threshold defaults to the threshold itself.
 fn parse_thresholds(
     metric: M,
     field: &Field<'_>,
@@ -262,7 +267,8 @@ fn parse_thresholds(
     };
 
     let clear = read("clear")?.unwrap_or(default_clear);
-    // The clear threshold must not be on the firing side of the threshold, as in `{above: 5, clear: 6}`.
+    // The clear threshold must not be on the firing side of the threshold, as in `{above: 5, clear:
+    // 6}`.
     if bound.is_past(clear, threshold) {
         let side = bound.name();
         let message = format!(

@@ -13,7 +13,8 @@
 //! | `PgoutboxSlotExhaustionImminent` | `slot_seconds_to_exhaustion` | Is critical below 1 hour |
 //! | `PgoutboxHalted` | `halted` | Fires above 0 |
 //!
-//! `slot_safe_wal_bytes` and `window_bytes` have no default rule. A new rule is by default a warning, and is named after its metric.
+//! `slot_safe_wal_bytes` and `window_bytes` have no default rule. A new rule is by default a
+//! warning, and is named after its metric.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use std::time::Duration;
 use super::*;
 use crate::config::Config;
 
-/// Parses `alerts` as the body of the section, which begins on line 3 of a file named `/etc/pgoutbox.yaml`.
+/// Parses `alerts` as the body of the section, which begins on line 3 of a file named
+/// `/etc/pgoutbox.yaml`.
 fn parse(alerts: &str) -> Result<AlertsConfig, String> {
     let text =
         format!("source: {{postgres: {{url: postgres://localhost/shop}}}}\nalerts:\n{alerts}");
@@ -62,10 +64,12 @@ fn postgres_defaults() -> Vec<AlertRule> {
 fn default_rules_can_resolve_and_are_unique() {
     let rules = AlertRule::defaults("docs/runbooks");
     for rule in &rules {
-        // `bound` is `above` or `below`. A rule that fires above its threshold must not have a higher clear threshold, and vice versa.
+        // `bound` is `above` or `below`. A rule that fires above its threshold must not have a
+        // higher clear threshold, and vice versa.
         assert!(!rule.bound.is_past(rule.clear_threshold, rule.threshold), "{}", rule.name);
         assert!(is_valid_name(&rule.name) && rule.name.starts_with("Pgoutbox"), "{}", rule.name);
-        // An override selects its default by name, or by metric and severity, so both must be unique.
+        // An override selects its default by name, or by metric and severity, so both must be
+        // unique.
         let has_same_identity = |other: &&AlertRule| {
             other.name == rule.name
                 || (other.metric == rule.metric && other.severity == rule.severity)
@@ -124,7 +128,8 @@ fn receivers_and_rules_are_parsed_with_all_their_settings() {
     assert_eq!(token.expose(), "hush-token");
     assert_eq!(alerts.repeat, Duration::from_secs(300));
 
-    // A rule that overrides a default inherits the settings that it omits. But a new threshold also becomes the clear threshold.
+    // A rule that overrides a default inherits the settings that it omits. But a new threshold also
+    // becomes the clear threshold.
     let lag = find_rule(&alerts, "PgoutboxSlotLagBytes");
     let gib = 1_073_741_824.0;
     assert_eq!(
@@ -137,7 +142,8 @@ fn receivers_and_rules_are_parsed_with_all_their_settings() {
     assert_eq!((backlog.threshold, backlog.clear_threshold), (10_000.0, 5_000.0));
     assert_eq!(backlog.fire_after, Duration::from_secs(600));
 
-    // This metric has two defaults. The one with the same severity is overridden, and the other keeps its 6 hours.
+    // This metric has two defaults. The one with the same severity is overridden, and the other
+    // keeps its 6 hours.
     let imminent = find_rule(&alerts, "PgoutboxSlotExhaustionImminent");
     assert_eq!((imminent.threshold, imminent.clear_threshold), (1800.0, 3600.0));
     assert_eq!(imminent.clear_after, Duration::from_secs(300));
@@ -164,7 +170,8 @@ fn an_override_keeps_the_position_of_its_default_rule() {
     expected.retain(|name| name != "PgoutboxSlotLagSeconds");
     expected.push("Ours".to_owned());
     // The resulting list has a new rule, two overrides and a disabled default:
-    //   [{halted: {above: 0, name: Ours}}, {halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}}]
+    //   [{halted: {above: 0, name: Ours}}, {halted: {for: 1s}}, {window_events: {for: 10m}},
+    // {slot_lag_seconds: {enabled: false}}]
     let rules =
         "halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}";
     let alerts = format!("  rules: [{{halted: {{above: 0, name: Ours}}}}, {{{rules}}}]");

@@ -1,6 +1,8 @@
-//! Rejects a route whose messages SQS and SNS cannot carry. Such a route fails when the file is loaded, instead of parking every event.
+//! Rejects a route whose messages SQS and SNS cannot carry. Such a route fails when the file is
+//! loaded, instead of parking every event.
 //!
-//! The sink checks the limits that depend on the row, such as the size and the headers of `headers_from`.
+//! The sink checks the limits that depend on the row, such as the size and the headers of
+//! `headers_from`.
 
 use crate::config::field::Fields;
 use crate::config::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};

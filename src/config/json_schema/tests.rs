@@ -1,7 +1,8 @@
 //! Checks that the JSON Schema agrees with the configuration parser.
 //!
-//! While the parser reads the sample files, it records the keys that each map allows and the choices of each enumerated
-//! value. The tests compare those with the schema. A *closed map* is an object schema that allows no other keys.
+//! While the parser reads the sample files, it records the keys that each map allows and the
+//! choices of each enumerated value. The tests compare those with the schema. A *closed map* is an
+//! object schema that allows no other keys.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +17,8 @@ use crate::config::{AlertMetric, root, text, yaml};
 
 const SAMPLES_DIR: &str = "src/config/json_schema/samples";
 
-/// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's root.
+/// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's
+/// root.
 fn read_files(folder: &str, extension: &str) -> Vec<String> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
     let paths = entries
@@ -25,7 +27,8 @@ fn read_files(folder: &str, extension: &str) -> Vec<String> {
     paths.map(|path| fs::read_to_string(path).unwrap()).collect()
 }
 
-/// Returns `node` and all subschemas of `schema` that it reaches through `$ref`, `allOf` and `anyOf`.
+/// Returns `node` and all subschemas of `schema` that it reaches through `$ref`, `allOf` and
+/// `anyOf`.
 fn resolve_subschemas<'a>(schema: &'a Value, node: &'a Value) -> Vec<&'a Value> {
     // A reference is a `#` followed by a JSON pointer.
     let referred = node["$ref"].as_str().map(|reference| schema.pointer(&reference[1..]).unwrap());
@@ -53,11 +56,12 @@ fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
         .collect()
 }
 
-/// Asserts that the schema allows the same keys and choices as the parser, for `field` and all values nested in it.
-/// `nodes` are the parts of the whole `schema` that describe `field`.
+/// Asserts that the schema allows the same keys and choices as the parser, for `field` and all
+/// values nested in it. `nodes` are the parts of the whole `schema` that describe `field`.
 fn assert_schema_matches_parser(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
     let nodes = Vec::from_iter(nodes.iter().flat_map(|node| resolve_subschemas(schema, node)));
-    // These are the keys and choices that the parser has recorded, by the path of each YAML value, such as `source.postgres`.
+    // These are the keys and choices that the parser has recorded, by the path of each YAML value,
+    // such as `source.postgres`.
     let recorded = &field.context.annotations;
     let path = &field.path;
 
@@ -88,7 +92,8 @@ fn assert_schema_matches_parser(schema: &Value, nodes: &[&Value], field: &Field<
         }
     }
     for (key, value) in field.map_entries().unwrap_or_default() {
-        // `additionalProperties` describes the values of user-defined keys, such as the names of sinks.
+        // `additionalProperties` describes the values of user-defined keys, such as the names of
+        // sinks.
         let nodes = nodes
             .iter()
             .map(|node| node["properties"].get(key).unwrap_or(&node["additionalProperties"]));

@@ -1,4 +1,5 @@
-//! Tests that the output of `config show` includes the defaults, can be parsed again, and reveals no secret.
+//! Tests that the output of `config show` includes the defaults, can be parsed again, and reveals
+//! no secret.
 //!
 //! Every secret in these tests is `hush`, so that a leak is easy to detect. The command prints
 //! `Config::redacted_yaml`.
@@ -74,10 +75,12 @@ fn parsing_the_output_yields_the_same_output() {
     }
 }
 
-/// Each default in the tables of docs/configuration.md must equal the one that `config show` prints.
+/// Each default in the tables of docs/configuration.md must equal the one that `config show`
+/// prints.
 #[test]
 fn the_documented_defaults_match_the_parser() {
-    /// Returns the first value at `path`, in which `NAME` matches any key of a map, and `[]` any item of a list.
+    /// Returns the first value at `path`, in which `NAME` matches any key of a map, and `[]` any
+    /// item of a list.
     fn find<'a>(value: &'a Value, path: &[&str]) -> Option<&'a Value> {
         match path {
             [] => Some(value),
@@ -97,7 +100,8 @@ fn the_documented_defaults_match_the_parser() {
     );
     let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().redacted_yaml).unwrap();
 
-    // A table row is checked if its first two cells, the key and the default, are each a single code span.
+    // A table row is checked if its first two cells, the key and the default, are each a single
+    // code span.
     let documentation = std::fs::read_to_string("docs/configuration.md").unwrap();
     let mut checked = 0;
     for row in documentation.lines().filter(|line| line.starts_with("| `")) {
@@ -109,7 +113,8 @@ fn the_documented_defaults_match_the_parser() {
         let (Some(key), Some(default)) = (code_span(cells[0]), code_span(cells[1])) else {
             continue;
         };
-        // This makes `[]` a path segment of its own, so `routes[].key` is split into `routes`, `[]` and `key`.
+        // This makes `[]` a path segment of its own, so `routes[].key` is split into `routes`, `[]`
+        // and `key`.
         let path = key.replace("[]", ".[]");
         let found = find(&shown, &path.split('.').collect::<Vec<_>>());
         assert_eq!(found, Some(&serde_saphyr::from_str(&default).unwrap()), "{key}");

@@ -26,13 +26,15 @@ use crate::config::AwsIam;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
-/// How long before their expiry credentials are refreshed. EC2 provides new ones at least this early.
+/// How long before their expiry credentials are refreshed. EC2 provides new ones at least this
+/// early.
 const REFRESH_MARGIN: Duration = Duration::from_secs(5 * 60);
 
 /// Limits the refreshes while a provider keeps returning credentials that are about to expire.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often credentials without an expiry are read again, because their file may have been rewritten.
+/// How often credentials without an expiry are read again, because their file may have been
+/// rewritten.
 const REFRESH_INTERVAL_WITHOUT_EXPIRY: Duration = Duration::from_secs(15 * 60);
 
 /// The delay after a lookup that failed, or that was started because AWS rejected the credentials.
@@ -41,7 +43,8 @@ const LOOKUP_BACKOFF: BackoffPolicy =
 
 type Lookup = BoxFuture<'static, Result<Identity, Failure>>;
 
-/// The credentials of one sink. The cache should outlive the sink's connections, so that reconnecting causes no lookup.
+/// The credentials of one sink. The cache should outlive the sink's connections, so that
+/// reconnecting causes no lookup.
 pub struct CredentialCache {
     look_up: Box<dyn Fn() -> Lookup + Send + Sync>,
     state: watch::Sender<CacheState>,
@@ -72,8 +75,9 @@ impl CredentialCache {
         signer.ok_or_else(|| state.last_failure.clone().unwrap_or_else(expired_failure))
     }
 
-    /// Returns other credentials for a request that AWS has refused because of the `rejected` ones. Returns `None` if the
-    /// provider has no others, so that repeating the request is pointless, and an error if the last lookup failed.
+    /// Returns other credentials for a request that AWS has refused because of the `rejected` ones.
+    /// Returns `None` if the provider has no others, so that repeating the request is
+    /// pointless, and an error if the last lookup failed.
     pub async fn replace(&self, rejected: &Signer) -> Result<Option<Signer>, Failure> {
         let replacement = |state: &CacheState| {
             state.valid_signer().filter(|signer| !signer.has_same_keys(rejected)).cloned()
@@ -97,7 +101,8 @@ impl CredentialCache {
             return;
         }
 
-        // With two tasks, even a panic in the SDK ends the lookup, and releases the requests that wait for it.
+        // With two tasks, even a panic in the SDK ends the lookup, and releases the requests that
+        // wait for it.
         let lookup = tokio::spawn((self.look_up)());
         let state = self.state.clone();
         tokio::spawn(async move {
@@ -118,7 +123,8 @@ impl CredentialCache {
 enum LookupReason {
     /// The credentials are missing, expired or close to their expiry.
     Refresh,
-    /// AWS has rejected the credentials. It may reject their replacements too, so even a successful lookup starts a backoff.
+    /// AWS has rejected the credentials. It may reject their replacements too, so even a successful
+    /// lookup starts a backoff.
     Rejection,
 }
 
@@ -199,7 +205,8 @@ impl CachedSigner {
         Ok(Self { signer: Signer::new(identity), found_at: Instant::now(), lifetime })
     }
 
-    /// Returns how long after `found_at` a refresh is due. Short-lived credentials are refreshed after half their lifetime.
+    /// Returns how long after `found_at` a refresh is due. Short-lived credentials are refreshed
+    /// after half their lifetime.
     fn refresh_age(&self) -> Duration {
         let Some(lifetime) = self.lifetime else { return REFRESH_INTERVAL_WITHOUT_EXPIRY };
         let margin = REFRESH_MARGIN.min(lifetime / 2);

@@ -19,15 +19,17 @@ use reqwest::{Method, Url};
 use crate::config::TlsFiles;
 use crate::net::http_client::{HttpError, HttpOptions, Transport, is_temporary};
 
-/// Fragments of the STS error responses that report a transient failure although their status is 400.
+/// Fragments of the STS error responses that report a transient failure although their status
+/// is 400.
 const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationError<"];
 
 /// The HTTP client that the SDK uses for one credential lookup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connector {
     timeouts: HttpConnectorSettings,
-    /// Whether the last request failed transiently. All clones share the flag, so the code that gave the SDK a clone can read it to
-    /// classify a failed lookup. The SDK's own error is not enough for that, because it usually hides the HTTP status.
+    /// Whether the last request failed transiently. All clones share the flag, so the code that
+    /// gave the SDK a clone can read it to classify a failed lookup. The SDK's own error is
+    /// not enough for that, because it usually hides the HTTP status.
     last_was_temporary: Arc<AtomicBool>,
 }
 
@@ -43,8 +45,9 @@ impl Connector {
         let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
         let files = TlsFiles { ca_file, ..TlsFiles::default() };
-        // The SDK uses plain HTTP for the credential endpoint of this EC2 instance or container. Such a request must not go through a
-        // proxy, which would see the credentials, or would return those of the machine that the proxy runs on.
+        // The SDK uses plain HTTP for the credential endpoint of this EC2 instance or container.
+        // Such a request must not go through a proxy, which would see the credentials, or
+        // would return those of the machine that the proxy runs on.
         let may_use_proxy = url.scheme() == "https";
         let service_name = "AWS";
         let options = HttpOptions {
@@ -56,7 +59,8 @@ impl Connector {
         let transport = Transport::new(&url, service_name, &files, options)?;
 
         let body = request.body().bytes().unwrap_or_default().to_vec();
-        // Requesting credentials twice is harmless, so the transport may send the request again if a proxy or a connection fails.
+        // Requesting credentials twice is harmless, so the transport may send the request again if
+        // a proxy or a connection fails.
         let is_repeatable = true;
         let sending = transport.send(method, is_repeatable, move |mut builder| {
             for (name, value) in request.headers() {
@@ -82,7 +86,8 @@ impl HttpConnector for Connector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
-            // If the SDK times out, it drops this future. Setting the flag first makes that count as transient.
+            // If the SDK times out, it drops this future. Setting the flag first makes that count
+            // as transient.
             connector.last_was_temporary.store(true, Ordering::Relaxed);
             let answer = connector.send(request).await;
             let is_transient = is_transient_failure(&answer);

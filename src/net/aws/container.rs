@@ -1,7 +1,8 @@
-//! Fetches AWS credentials from the credential endpoint of an ECS or EKS container, without the SDK.
+//! Fetches AWS credentials from the credential endpoint of an ECS or EKS container, without the
+//! SDK.
 //!
-//! This is only the fallback for an authorization token that ends with a line break, as in a file written by
-//! `echo`. The SDK rejects such a token and offers no way to supply another.
+//! This is only the fallback for an authorization token that ends with a line break, as in a file
+//! written by `echo`. The SDK rejects such a token and offers no way to supply another.
 
 use std::{env, fs};
 
@@ -39,11 +40,12 @@ struct CredentialsResponse {
 }
 
 impl ContainerEndpoint {
-    /// Reads the endpoint and its token from the environment. `host_region` is the region in the host name of the
-    /// broker or database, if it has one.
+    /// Reads the endpoint and its token from the environment. `host_region` is the region in the
+    /// host name of the broker or database, if it has one.
     ///
-    /// Returns `None` if the URL or the trimmed token is missing or invalid. It also does so if `iam` names a role to assume, or if neither
-    /// the arguments nor the environment name a region, because only the SDK can handle those cases.
+    /// Returns `None` if the URL or the trimmed token is missing or invalid. It also does so if
+    /// `iam` names a role to assume, or if neither the arguments nor the environment name a
+    /// region, because only the SDK can handle those cases.
     pub(super) fn from_env(iam: &AwsIam, host_region: Option<&str>) -> Option<Self> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")

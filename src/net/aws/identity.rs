@@ -1,7 +1,8 @@
-//! Looks up the AWS credentials and the region with which the relay signs its MSK and RDS tokens, and its SQS and SNS requests.
+//! Looks up the AWS credentials and the region with which the relay signs its MSK and RDS tokens,
+//! and its SQS and SNS requests.
 //!
-//! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they are then used to
-//! assume that role.
+//! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they
+//! are then used to assume that role.
 
 use std::env;
 use std::time::{Duration, SystemTime};
@@ -30,7 +31,8 @@ pub(super) struct Identity {
 impl Identity {
     /// Looks up the identity within [`LOOKUP_TIMEOUT`], and rejects expired credentials.
     ///
-    /// `host_region` is the region in the server's host name, if it has one. It overrides the configured region.
+    /// `host_region` is the region in the server's host name, if it has one. It overrides the
+    /// configured region.
     pub(super) async fn find(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
         let found = timeout(LOOKUP_TIMEOUT, Box::pin(Self::load_with_sdk(iam, host_region))).await;
         let found = found.map_err(|_| {
@@ -47,7 +49,8 @@ impl Identity {
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
-        // These defaults are the real file system, the process's environment and the standard profile files.
+        // These defaults are the real file system, the process's environment and the standard
+        // profile files.
         let (file_system, environment, files) = Default::default();
         let profile_override = None;
         // An invalid profile file is ignored here, because the credential chain reports it below.
@@ -106,15 +109,19 @@ async fn assume_role(
     })
 }
 
-/// Fails if `AWS_PROFILE` names a profile that does not exist, unless the environment has other credentials.
+/// Fails if `AWS_PROFILE` names a profile that does not exist, unless the environment has other
+/// credentials.
 ///
-/// Without any profile file, the SDK would ignore `AWS_PROFILE` and silently log in with the EC2 instance's role.
+/// Without any profile file, the SDK would ignore `AWS_PROFILE` and silently log in with the EC2
+/// instance's role.
 fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     match (variable("AWS_PROFILE"), variable("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
-            // The credential chain tries a web identity token, as EKS provides, before the instance's role, so there is no risk of
-            // falling back to that role. Releases before 0.3.0 accept such a setup, so it gets only a warning and survives an upgrade.
+            // The credential chain tries a web identity token, as EKS provides, before the
+            // instance's role, so there is no risk of falling back to that role.
+            // Releases before 0.3.0 accept such a setup, so it gets only a warning and survives an
+            // upgrade.
             if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
                 tracing::warn!(
                     profile = name,

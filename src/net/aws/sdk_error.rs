@@ -1,7 +1,8 @@
 //! Converts the credential errors of AWS's SDK to [`Failure`]s.
 //!
 //! The SDK's errors can quote secrets, such as a container's authorization token or the output of
-//! `credential_process`. A failure therefore gets a sanitized message, and never keeps the error as its cause.
+//! `credential_process`. A failure therefore gets a sanitized message, and never keeps the error as
+//! its cause.
 
 use std::error::Error;
 use std::io;
@@ -64,7 +65,8 @@ fn describe_cause(error: &CredentialsError) -> String {
 
     // A nested `CredentialsError` only has a generic message, so it is left out.
     let causes: Vec<_> = causes(error).filter(|it| !it.is::<CredentialsError>()).collect();
-    // The SDK reports an unreadable token file as a bare I/O error, which does not say what was being read.
+    // The SDK reports an unreadable token file as a bare I/O error, which does not say what was
+    // being read.
     if let [cause] = causes.as_slice()
         && cause.is::<io::Error>()
     {

@@ -1,8 +1,9 @@
 //! Supplies a constant STS role session name wherever the user's profiles and environment set none.
 //!
-//! The SDK would derive a name from the time of each lookup. The name is part of the principal, and MSK refuses to
-//! re-authenticate a connection as another principal. The SDK has no option for a default name, so the credential lookup gives it an
-//! additional, in-memory profile file that sets `role_session_name`.
+//! The SDK would derive a name from the time of each lookup. The name is part of the principal, and
+//! MSK refuses to re-authenticate a connection as another principal. The SDK has no option for a
+//! default name, so the credential lookup gives it an additional, in-memory profile file that sets
+//! `role_session_name`.
 
 #![expect(deprecated, reason = "the replacements are in a crate that is not a direct dependency")]
 
@@ -11,8 +12,9 @@ use aws_config::profile::{Profile, ProfileSet};
 
 const SESSION_NAME: &str = "pgoutbox";
 
-/// A profile with one of these keys has its own credentials. The SDK prefers them to a *web identity*, which is a role and an OIDC token
-/// that the environment supplies in `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE`.
+/// A profile with one of these keys has its own credentials. The SDK prefers them to a *web
+/// identity*, which is a role and an OIDC token that the environment supplies in `AWS_ROLE_ARN` and
+/// `AWS_WEB_IDENTITY_TOKEN_FILE`.
 const CREDENTIAL_KEYS: [&str; 12] = [
     "aws_access_key_id",
     "aws_secret_access_key",
@@ -28,8 +30,8 @@ const CREDENTIAL_KEYS: [&str; 12] = [
     "web_identity_token_file",
 ];
 
-/// Returns the profile files for the SDK to load: the default files, and an in-memory file that adds the missing
-/// session names. `profiles` is the parsed content of the default files.
+/// Returns the profile files for the SDK to load: the default files, and an in-memory file that
+/// adds the missing session names. `profiles` is the parsed content of the default files.
 pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
     let lacks_session_name = |profile: &&Profile| {
         profile.get("role_arn").is_some() && profile.get("role_session_name").is_none()
@@ -49,11 +51,11 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
         .build()
 }
 
-/// Returns a section that copies `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE` into the selected profile, so
-/// that the web identity gets the session name too.
+/// Returns a section that copies `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE` into the selected
+/// profile, so that the web identity gets the session name too.
 ///
-/// Returns `None` if the environment already names the session, if either variable is unusable, or if the selected profile has its
-/// own credentials, which the SDK prefers to these variables.
+/// Returns `None` if the environment already names the session, if either variable is unusable, or
+/// if the selected profile has its own credentials, which the SDK prefers to these variables.
 fn web_identity_section(profiles: &ProfileSet) -> Option<String> {
     let selected = profiles.selected_profile();
     let has_credentials =

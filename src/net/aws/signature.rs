@@ -1,4 +1,5 @@
-//! Presigns the URLs that serve as MSK and RDS tokens, with AWS Signature Version 4 in the query string.
+//! Presigns the URLs that serve as MSK and RDS tokens, with AWS Signature Version 4 in the query
+//! string.
 
 use std::iter;
 use std::time::{Duration, SystemTime};
@@ -15,7 +16,8 @@ use crate::primitives::failure::Failure;
 /// How long MSK and RDS accept a token.
 pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(900);
 
-/// Returns `url` with the query parameters that sign a GET request for it, valid for `lifetime` from `now`.
+/// Returns `url` with the query parameters that sign a GET request for it, valid for `lifetime`
+/// from `now`.
 pub(super) fn presign(
     url: &str,
     credentials: &Credentials,

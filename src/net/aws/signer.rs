@@ -10,7 +10,8 @@ use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use super::identity::Identity;
 use crate::primitives::failure::Failure;
 
-/// One set of credentials and their region. Get one from the [`CredentialCache`](super::CredentialCache) for each request.
+/// One set of credentials and their region. Get one from the
+/// [`CredentialCache`](super::CredentialCache) for each request.
 #[derive(Clone)]
 pub struct Signer {
     identity: Arc<Identity>,
@@ -25,8 +26,8 @@ impl Signer {
         &self.identity.region
     }
 
-    /// Signs a `POST` of `body` to `url`, for a `service` such as `sqs`. Returns all headers to send: `headers`, and those of the
-    /// signature. The HTTP client adds `Host`.
+    /// Signs a `POST` of `body` to `url`, for a `service` such as `sqs`. Returns all headers to
+    /// send: `headers`, and those of the signature. The HTTP client adds `Host`.
     pub fn sign_post(
         &self,
         service: &str,
@@ -74,8 +75,9 @@ impl Signer {
     }
 }
 
-/// The requests, credentials and signatures are from Amazon's test suite for Signature Version 4, which the crate `aws-sigv4`
-/// distributes in `aws-signing-test-suite/v4` under the Apache License 2.0. Each test names its case.
+/// The requests, credentials and signatures are from Amazon's test suite for Signature Version 4,
+/// which the crate `aws-sigv4` distributes in `aws-signing-test-suite/v4` under the Apache License
+/// 2.0. Each test names its case.
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Caches `reqwest` clients for the whole process, so that requests to one server share a TLS configuration and connections.
+//! Caches `reqwest` clients for the whole process, so that requests to one server share a TLS
+//! configuration and connections.
 //!
 //! Clients are selected for each request. A changed certificate file selects new clients, so no
 //! later request uses a connection that was opened with the old file. Passwords and tokens belong
@@ -24,11 +25,12 @@ use crate::net::tls;
 
 pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
 
-/// How long an idle connection is kept. It is short, because a NAT or firewall may silently drop one that is idle for minutes.
+/// How long an idle connection is kept. It is short, because a NAT or firewall may silently drop
+/// one that is idle for minutes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The connect timeout when bypassing the proxy. It is short because, where a proxy is mandatory, a firewall may
-/// silently drop direct connections.
+/// The connect timeout when bypassing the proxy. It is short because, where a proxy is mandatory, a
+/// firewall may silently drop direct connections.
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 static CACHE: Mutex<Vec<(ClientKey, Arc<ServerClients>)>> = Mutex::new(Vec::new());
@@ -47,7 +49,8 @@ pub(super) struct ServerClients {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::net) struct HttpOptions {
     pub may_use_proxy: bool,
-    /// The kind of request whose safe redirects are followed. With `None`, no redirect is followed.
+    /// The kind of request whose safe redirects are followed. With `None`, no redirect is
+    /// followed.
     pub redirects: Option<RedirectedRequest>,
     pub connect_timeout: Option<Duration>,
     pub read_timeout: Option<Duration>,
@@ -56,8 +59,8 @@ pub(in crate::net) struct HttpOptions {
 /// What two requests must have in common to share their clients.
 #[derive(PartialEq, Eq)]
 struct ClientKey {
-    /// Runtimes do not share connections. Only the runtime that opened a connection drives it, so blocking that runtime would stall
-    /// the requests of the others.
+    /// Runtimes do not share connections. Only the runtime that opened a connection drives it, so
+    /// blocking that runtime would stall the requests of the others.
     runtime: Option<runtime::Id>,
     origin: String,
     options: HttpOptions,
@@ -77,11 +80,13 @@ impl ServerClients {
             origin: url.origin().ascii_serialization(),
             options,
             files: files.clone(),
-            // The files are hashed before they are loaded, so that the next request notices a change in between.
+            // The files are hashed before they are loaded, so that the next request notices a
+            // change in between.
             content_hash: content_hash(files),
         };
         let mut cache = CACHE.lock();
-        // This frees unused clients. It also ends their TLS sessions, which could be resumed without verifying the server again.
+        // This frees unused clients. It also ends their TLS sessions, which could be resumed
+        // without verifying the server again.
         cache.retain(|(_, clients)| clients.built_at.elapsed() < MAX_AGE);
         if let Some((_, clients)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
             return Ok(Arc::clone(clients));
@@ -108,8 +113,9 @@ impl ServerClients {
 
     /// Sends `request`, and waits for the response's headers.
     ///
-    /// A server may close an idle connection just as it is reused, and the request is then sent again on a new one. A request that
-    /// must not be repeated therefore gets a new connection from the start.
+    /// A server may close an idle connection just as it is reused, and the request is then sent
+    /// again on a new one. A request that must not be repeated therefore gets a new connection
+    /// from the start.
     pub(super) async fn execute(
         &self,
         request: Request,
@@ -131,7 +137,8 @@ impl HttpOptions {
             .tls_backend_preconfigured(tls.clone())
             .user_agent(USER_AGENT)
             .redirect(self.redirects.map_or_else(Policy::none, redirect::policy))
-            // After a redirect, `Referer` would reveal the original URL, which may contain a secret.
+            // After a redirect, `Referer` would reveal the original URL, which may contain a
+            // secret.
             .referer(false);
         if let Some(timeout) = self.connect_timeout {
             builder = builder.connect_timeout(timeout);
@@ -151,7 +158,8 @@ fn is_connection_lost(error: &reqwest::Error) -> bool {
         && tls::rustls_error(error).is_none()
 }
 
-/// Hashes the content of the files, because a replaced file can have the same size and modification time.
+/// Hashes the content of the files, because a replaced file can have the same size and modification
+/// time.
 fn content_hash(files: &TlsFiles) -> u64 {
     let TlsFiles { ca_file, identity, pinned } = files;
     let identity_files = identity.iter().flat_map(|(certificate, key)| [certificate, key]);

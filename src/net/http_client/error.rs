@@ -1,4 +1,5 @@
-//! Defines the errors of outgoing HTTP requests. None shows a URL's path or query, which may contain a secret.
+//! Defines the errors of outgoing HTTP requests. None shows a URL's path or query, which may
+//! contain a secret.
 
 use std::error::Error;
 use std::iter::successors;
@@ -10,7 +11,8 @@ use crate::primitives::failure::Failure;
 /// How long to wait for the headers of a response, and then again for its body.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why a request got no complete response. An HTTP error status is not an error of this type.
+/// The reason why a request got no complete response. An HTTP error status is not an error of this
+/// type.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("the URL is not valid")]
@@ -45,7 +47,8 @@ pub(super) fn error_chain<'a>(
     successors(Some(error), |error| (*error).source())
 }
 
-/// Returns the message of the innermost cause. It skips `reqwest`'s own error, the only one that shows the URL.
+/// Returns the message of the innermost cause. It skips `reqwest`'s own error, the only one that
+/// shows the URL.
 pub fn root_cause_message(error: &(dyn Error + 'static)) -> String {
     let causes = error_chain(error).filter(|error| !error.is::<reqwest::Error>());
     causes.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 /// How long a client is used before it is replaced.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
-/// A failed request replaces the client once it is this old. Without this minimum, one request that keeps failing
-/// would force a new handshake for every other request.
+/// A failed request replaces the client once it is this old. Without this minimum, one request that
+/// keeps failing would force a new handshake for every other request.
 const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;
@@ -31,13 +31,14 @@ impl RenewedPool {
         self.renew_if_older_than(MAX_AGE)
     }
 
-    /// Replaces the client early after a failed request, because new connections may reach a healthy server.
+    /// Replaces the client early after a failed request, because new connections may reach a
+    /// healthy server.
     pub(crate) fn on_failure(&self) {
         self.renew_if_older_than(MAX_AGE_AFTER_FAILURE);
     }
 
-    /// Returns the client, after replacing it if it has reached `max_age`. The requests in flight finish on the old
-    /// connections. If no new client can be built, the old one stays in use.
+    /// Returns the client, after replacing it if it has reached `max_age`. The requests in flight
+    /// finish on the old connections. If no new client can be built, the old one stays in use.
     fn renew_if_older_than(&self, max_age: Duration) -> Client {
         let mut current = self.current.lock();
         let (client, built_at) = &mut *current;

@@ -1,6 +1,7 @@
 //! Decides which redirects the HTTP client follows.
 //!
-//! A redirect must not drop the request body, send credentials to another origin, or downgrade HTTPS to HTTP.
+//! A redirect must not drop the request body, send credentials to another origin, or downgrade
+//! HTTPS to HTTP.
 
 use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
@@ -21,8 +22,9 @@ pub struct RefusedRedirect {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::net) struct RedirectedRequest {
     pub is_get: bool,
-    /// Whether the request has a password, a token or a TLS client certificate. If so, a redirect to another origin is refused.
-    /// Removing the `Authorization` header would not be enough, because the client would still present its certificate.
+    /// Whether the request has a password, a token or a TLS client certificate. If so, a redirect
+    /// to another origin is refused. Removing the `Authorization` header would not be enough,
+    /// because the client would still present its certificate.
     pub has_credentials: bool,
 }
 
@@ -43,8 +45,8 @@ pub(super) fn policy(request: RedirectedRequest) -> Policy {
     })
 }
 
-/// Returns why the redirect to `next` must not be followed, or `None` if it may be. `previous` holds the URLs that
-/// have been requested so far.
+/// Returns why the redirect to `next` must not be followed, or `None` if it may be. `previous`
+/// holds the URLs that have been requested so far.
 pub(super) fn refusal_reason(
     is_get: bool,
     has_credentials: bool,

@@ -1,6 +1,7 @@
 //! Retries an HTTP request after a temporary error status, and honors `Retry-After`.
 //!
-//! The retries take a few seconds at most. Callers that must outlast an outage add their own backoff.
+//! The retries take a few seconds at most. Callers that must outlast an outage add their own
+//! backoff.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::primitives::backoff::BackoffPolicy;
 /// How many attempts may follow the first one.
 const MAX_RETRIES: u32 = 2;
 
-/// The delays between attempts. If `Retry-After` exceeds the maximum delay, the request is not retried.
+/// The delays between attempts. If `Retry-After` exceeds the maximum delay, the request is not
+/// retried.
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
@@ -26,8 +28,8 @@ pub fn is_temporary(status: StatusCode) -> bool {
     status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
 }
 
-/// Calls `attempt` until `should_retry` is false for the status or no retry is left, and returns the last response.
-/// An attempt that gets no response is not retried.
+/// Calls `attempt` until `should_retry` is false for the status or no retry is left, and returns
+/// the last response. An attempt that gets no response is not retried.
 pub(super) async fn with_retries<F: Future<Output = HttpResult>>(
     attempt: impl Fn() -> F,
     should_retry: fn(StatusCode) -> bool,
@@ -45,10 +47,11 @@ pub(super) async fn with_retries<F: Future<Output = HttpResult>>(
     }
 }
 
-/// Returns the delay that the `Retry-After` header requests, or `None` if it is missing, invalid or in the past.
+/// Returns the delay that the `Retry-After` header requests, or `None` if it is missing, invalid or
+/// in the past.
 ///
-/// RFC 9110, section 10.2.3, allows a number of seconds, or a date in any of the three formats of section 5.6.7.
-/// RFC 2822 dates, which may have a numeric time zone, are accepted too.
+/// RFC 9110, section 10.2.3, allows a number of seconds, or a date in any of the three formats of
+/// section 5.6.7. RFC 2822 dates, which may have a numeric time zone, are accepted too.
 pub fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
     if let Ok(seconds) = text.parse() {
@@ -75,7 +78,8 @@ mod tests {
         ] {
             let response = Response::builder().header(RETRY_AFTER, date).body(()).unwrap();
             let before = OffsetDateTime::now_utc();
-            // The delay is the date minus the time of the call. Subtracting it from the expected date must thus give the time of the call.
+            // The delay is the date minus the time of the call. Subtracting it from the expected
+            // date must thus give the time of the call.
             let parsed_at = retry_at - retry_after(&response).expect(date);
             assert!((before..=OffsetDateTime::now_utc()).contains(&parsed_at), "{date}");
         }

@@ -1,7 +1,8 @@
-//! Tests the HTTP client against mock servers on loopback. Proxies are tested in `tests/it`, where a process has
-//! its own environment.
+//! Tests the HTTP client against mock servers on loopback. Proxies are tested in `tests/it`, where
+//! a process has its own environment.
 //!
-//! In these tests, `hush` stands for a secret, and the `So` in a status line is an arbitrary reason phrase.
+//! In these tests, `hush` stands for a secret, and the `So` in a status line is an arbitrary reason
+//! phrase.
 
 mod reuse;
 
@@ -18,14 +19,16 @@ use crate::config::Secret;
 
 const NO_TOKEN: Option<&str> = None;
 
-/// A mock server that records the requests. It sends its responses in order, and then repeats the last one.
+/// A mock server that records the requests. It sends its responses in order, and then repeats the
+/// last one.
 struct Server {
     url: String,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Server {
-    /// Starts a server whose responses have no body. Each response is a status, optionally followed by header lines.
+    /// Starts a server whose responses have no body. Each response is a status, optionally followed
+    /// by header lines.
     async fn start(responses: &[&str]) -> Self {
         Self::with_body(responses, 0).await
     }
@@ -42,7 +45,8 @@ impl Server {
             for response in responses.iter().chain(last_forever) {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
-                // The first byte tells a GET, which ends after its headers, from a POST, whose body is always `{}`.
+                // The first byte tells a GET, which ends after its headers, from a POST, whose body
+                // is always `{}`.
                 let end: &[u8] = if stream.read_u8().await.unwrap() == b'G' {
                     request.push(b'G');
                     b"\r\n\r\n"
@@ -68,8 +72,8 @@ impl Server {
     }
 }
 
-/// Sends a GET or POST request through a [`Peer`], and returns the status, or the error in both its `Display` and
-/// `Debug` forms. It ignores any proxy in the environment of the test run.
+/// Sends a GET or POST request through a [`Peer`], and returns the status, or the error in both its
+/// `Display` and `Debug` forms. It ignores any proxy in the environment of the test run.
 async fn send_request(url: &str, token: Option<&str>, method: Method) -> Result<u16, String> {
     let credentials = token.map(|token| Credentials::Token(Secret::new(token)));
     let tls = TlsFiles::default();
@@ -138,7 +142,8 @@ async fn retry_after_is_waited_for_unless_it_is_long() {
 
 #[tokio::test]
 async fn a_post_to_a_relay_and_a_503_from_it_are_not_retried() {
-    // A relay reports its own state with a 503, and a failed POST may still have been applied. Only the GET that gets a 502 is retried.
+    // A relay reports its own state with a 503, and a failed POST may still have been applied. Only
+    // the GET that gets a 502 is retried.
     for (response, is_post, attempts) in
         [("503 So", false, 1), ("502 So", false, 3), ("503 So", true, 1), ("502 So", true, 1)]
     {
@@ -180,7 +185,8 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
 
 #[tokio::test]
 async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
-    // A 302 would turn the POST into a GET without its body. A GET follows it, but gets the same redirect again and again.
+    // A 302 would turn the POST into a GET without its body. A GET follows it, but gets the same
+    // redirect again and again.
     let server = Server::start(&["302 So\r\nLocation: /login"]).await;
     assert!(
         send_request(&server.url, NO_TOKEN, Method::POST)
@@ -195,7 +201,8 @@ async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
             .contains("too many redirects")
     );
 
-    // The mock server has no TLS, so ask the redirect policy directly. It takes the URLs requested so far, and the redirect's target.
+    // The mock server has no TLS, so ask the redirect policy directly. It takes the URLs requested
+    // so far, and the redirect's target.
     let [tls, plain] = ["https://a", "http://a"].map(|url| Url::parse(url).unwrap());
     let is_get = true;
     let has_credentials = false;

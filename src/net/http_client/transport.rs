@@ -1,9 +1,10 @@
-//! Sends a single HTTP request, with limits on the time and size of the response. The general HTTP client, the AWS
-//! logins and the span exporter all build on this module.
+//! Sends a single HTTP request, with limits on the time and size of the response. The general HTTP
+//! client, the AWS logins and the span exporter all build on this module.
 //!
-//! If a request appears to fail because of the environment's proxy, it is sent again over a direct connection.
-//! This keeps a deployment working that sets a proxy but omits an internal host from `NO_PROXY`. Such an omission goes unnoticed until
-//! an upgrade, because releases before 0.3.0 ignore the proxy variables.
+//! If a request appears to fail because of the environment's proxy, it is sent again over a direct
+//! connection. This keeps a deployment working that sets a proxy but omits an internal host from
+//! `NO_PROXY`. Such an omission goes unnoticed until an upgrade, because releases before 0.3.0
+//! ignore the proxy variables.
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Response;
@@ -33,7 +34,8 @@ pub(in crate::net) struct Transport<'a> {
 }
 
 impl<'a> Transport<'a> {
-    /// Creates the transport without connecting. It fails if the certificates that `url` needs are unusable.
+    /// Creates the transport without connecting. It fails if the certificates that `url` needs are
+    /// unusable.
     pub(in crate::net) fn new(
         url: &Url,
         name: &'a str,
@@ -42,14 +44,16 @@ impl<'a> Transport<'a> {
     ) -> Result<Self, HttpError> {
         let may_need_tls = url.scheme() == "https" || options.may_use_proxy;
         let files = if may_need_tls { files.clone() } else { TlsFiles::default() };
-        // The clients are not kept, because `send` may run on another runtime, or after the files have changed.
+        // The clients are not kept, because `send` may run on another runtime, or after the files
+        // have changed.
         ServerClients::get(url, &files, options)?;
         let proxy = if options.may_use_proxy { proxy_for(url) } else { None };
         Ok(Self { files, options, proxy, url: url.clone(), name })
     }
 
-    /// Sends a request. If the proxy seems to have caused a failure, the request is sent again over a direct connection. Unless
-    /// `is_repeatable` is set, that happens only if the server cannot have acted on the first attempt.
+    /// Sends a request. If the proxy seems to have caused a failure, the request is sent again over
+    /// a direct connection. Unless `is_repeatable` is set, that happens only if the server
+    /// cannot have acted on the first attempt.
     pub(in crate::net) async fn send(
         &self,
         method: Method,
@@ -58,7 +62,8 @@ impl<'a> Transport<'a> {
     ) -> HttpResult {
         let clients = ServerClients::get(&self.url, &self.files, self.options)?;
         let request = add_headers_and_body(clients.pool.client().request(method, self.url.clone()));
-        // The URL is already parsed, so an error here means that the credentials are not a valid header value.
+        // The URL is already parsed, so an error here means that the credentials are not a valid
+        // header value.
         let request = request.build().map_err(|_| HttpError::Credentials)?;
         let request_copy = request.try_clone();
         let sending = Box::pin(clients.execute(request, is_repeatable));
@@ -129,7 +134,8 @@ impl<'a> Transport<'a> {
     }
 }
 
-/// Returns the `host:port` of the proxy that the environment selects for `url`, by the same rules as `reqwest`.
+/// Returns the `host:port` of the proxy that the environment selects for `url`, by the same rules
+/// as `reqwest`.
 pub fn proxy_for(url: &Url) -> Option<String> {
     let proxy = Matcher::from_env().intercept(&url.as_str().parse().ok()?)?;
     let authority = proxy.uri().authority()?.as_str();
@@ -137,11 +143,13 @@ pub fn proxy_for(url: &Url) -> Option<String> {
     authority.rsplit('@').next().map(str::to_owned)
 }
 
-/// Returns whether the proxy may have caused this result, and the request can safely be sent again. Over plain HTTP,
-/// a response does not show whether it comes from the proxy or the server, so every status that is typical of a failing proxy counts.
+/// Returns whether the proxy may have caused this result, and the request can safely be sent again.
+/// Over plain HTTP, a response does not show whether it comes from the proxy or the server, so
+/// every status that is typical of a failing proxy counts.
 fn should_bypass_proxy(answer: &HttpResult, is_repeatable: bool) -> bool {
     match answer.as_ref().map(|response| response.status().as_u16()) {
-        // The request was denied (Forbidden, Proxy Authentication Required) or never sent, so the server has not acted on it.
+        // The request was denied (Forbidden, Proxy Authentication Required) or never sent, so the
+        // server has not acted on it.
         Ok(403 | 407) | Err(HttpError::Proxy { .. } | HttpError::Tls(_)) => true,
         // After a gateway error, a timeout or a lost connection, the server may have acted on it.
         Ok(502..=504) | Err(HttpError::ResponseTimeout | HttpError::ConnectionLost(_)) => {

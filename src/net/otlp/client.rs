@@ -1,5 +1,5 @@
-//! Provides the HTTP client through which OpenTelemetry's exporter reaches the collector, so that spans get the
-//! relay's TLS and proxy handling.
+//! Provides the HTTP client through which OpenTelemetry's exporter reaches the collector, so that
+//! spans get the relay's TLS and proxy handling.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -27,14 +27,17 @@ const MAX_MESSAGE_CHARS: usize = 300;
 pub(super) struct CollectorClient {
     transport: Arc<Transport<'static>>,
     request_timeout: Duration,
-    /// What went wrong with the last request, if anything. The export thread takes it after each batch.
+    /// What went wrong with the last request, if anything. The export thread takes it after each
+    /// batch.
     pub(super) last_problem: Arc<Mutex<Option<ExportProblem>>>,
 }
 
-/// The cause of a network error, or the details of a *partial success*, in which the collector accepts a request but rejects some of its
-/// spans. The client records these itself, because OpenTelemetry's exporter does not pass them on.
+/// The cause of a network error, or the details of a *partial success*, in which the collector
+/// accepts a request but rejects some of its spans. The client records these itself, because
+/// OpenTelemetry's exporter does not pass them on.
 pub(super) struct ExportProblem {
-    /// The number of spans that the collector rejected in a partial success. It is 0 for a network error.
+    /// The number of spans that the collector rejected in a partial success. It is 0 for a network
+    /// error.
     pub(super) rejected: usize,
     pub(super) message: String,
 }
@@ -89,7 +92,8 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
         let (head, body) = request.into_parts();
-        // If a proxy or a connection fails, the transport may send the request again, even if the collector then gets the spans twice.
+        // If a proxy or a connection fails, the transport may send the request again, even if the
+        // collector then gets the spans twice.
         let is_repeatable = true;
         let response = self
             .transport

@@ -1,4 +1,5 @@
-//! Converts the relay's record of sending one event to an OpenTelemetry span, for the export thread.
+//! Converts the relay's record of sending one event to an OpenTelemetry span, for the export
+//! thread.
 //!
 //! Names and attributes follow OpenTelemetry's semantic conventions for messaging.
 
@@ -39,8 +40,9 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
 
     // Only RabbitMQ's default exchange has an empty name.
     let destination = if destination.is_empty() { "amq.default".into() } else { destination };
-    // A span is normally named after its destination. If that contains an ID, there would be too many distinct names, so the relay
-    // supplies the route's `template` to use instead, such as `/orders/${aggregate_id}`.
+    // A span is normally named after its destination. If that contains an ID, there would be too
+    // many distinct names, so the relay supplies the route's `template` to use instead, such as
+    // `/orders/${aggregate_id}`.
     let name = template.as_deref().unwrap_or(&destination);
     // The destination of an HTTP sink is a path, which may have a query string.
     let name_without_query = name.split_once('?').map_or(name, |(path, _)| path);
@@ -78,11 +80,13 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         span_context: context(span_id, /* is_remote */ false),
         parent_span_id: parent.span_id.into(),
         parent_span_is_remote: true,
-        // The conventions reserve the kind `Producer` for the span whose trace context the message carries to consumers. The message does
-        // not carry this span's context, so the kind is `Client`.
+        // The conventions reserve the kind `Producer` for the span whose trace context the message
+        // carries to consumers. The message does not carry this span's context, so the kind
+        // is `Client`.
         span_kind: SpanKind::Client,
         name: name.into(),
-        // `start` is the commit time, from the database's clock. That clock may be ahead of ours, but a span must not start after its end.
+        // `start` is the commit time, from the database's clock. That clock may be ahead of ours,
+        // but a span must not start after its end.
         start_time: system_time(start).min(system_time(end)),
         end_time: system_time(end),
         attributes,

@@ -1,7 +1,8 @@
 //! Runs the thread that batches spans and sends them to the OTLP collector.
 //!
-//! The thread replaces the batch span processor (BSP) of OpenTelemetry's SDK, because that processor does not report the spans that it
-//! drops. The thread honors the same `OTEL_BSP_*` variables, with the defaults from OpenTelemetry's specification.
+//! The thread replaces the batch span processor (BSP) of OpenTelemetry's SDK, because that
+//! processor does not report the spans that it drops. The thread honors the same `OTEL_BSP_*`
+//! variables, with the defaults from OpenTelemetry's specification.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ use crate::primitives::span::{SendSpan, SpanQueue};
 /// The largest value that is accepted for an `OTEL_BSP_*` variable.
 const MAX_SETTING_VALUE: usize = 1_000_000;
 
-/// Starts the export thread, and returns the queue that feeds it. `done` is dropped when the thread ends.
+/// Starts the export thread, and returns the queue that feeds it. `done` is dropped when the thread
+/// ends.
 pub(super) fn spawn(
     relay_name: &str,
     metrics: &SpanMetrics,
@@ -37,8 +39,8 @@ pub(super) fn spawn(
 ) -> Result<SpanQueue, Failure> {
     let failure = || Failure::fixable("cannot start the OTLP exporter");
     let client = CollectorClient::from_environment()?;
-    // The builder gets a dummy URL, because its errors would print the real one, which may contain a secret.
-    // `client` always sends to the real URL.
+    // The builder gets a dummy URL, because its errors would print the real one, which may contain
+    // a secret. `client` always sends to the real URL.
     let builder = SpanExporter::builder().with_http().with_endpoint("http://collector.invalid");
     let builder = builder.with_protocol(Protocol::HttpBinary).with_headers(headers());
     let mut exporter =
@@ -99,8 +101,8 @@ pub(super) fn spawn(
     Ok(queue)
 }
 
-/// Waits for a span, and then collects more until the batch is full or its delay has passed. Returns `None` once
-/// the queue is closed and empty.
+/// Waits for a span, and then collects more until the batch is full or its delay has passed.
+/// Returns `None` once the queue is closed and empty.
 fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     let first = spans.recv().ok()?;
     let deadline = Instant::now()
@@ -113,8 +115,9 @@ fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     Some(batch.map(span_data).collect())
 }
 
-/// Parses the `name=value` list in `OTEL_EXPORTER_OTLP_TRACES_HEADERS`, or else in `OTEL_EXPORTER_OTLP_HEADERS`.
-/// The SDK's own parsing would ignore the second variable if the first is set but empty.
+/// Parses the `name=value` list in `OTEL_EXPORTER_OTLP_TRACES_HEADERS`, or else in
+/// `OTEL_EXPORTER_OTLP_HEADERS`. The SDK's own parsing would ignore the second variable if the
+/// first is set but empty.
 fn headers() -> HashMap<String, String> {
     let list = otlp_env_var("HEADERS").unwrap_or_default();
     let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
@@ -122,9 +125,11 @@ fn headers() -> HashMap<String, String> {
     pairs.map(|(name, value)| (name.trim().to_owned(), decode(value))).collect()
 }
 
-/// Describes this process to the collector. The service is named after the relay, unless the environment names it.
+/// Describes this process to the collector. The service is named after the relay, unless the
+/// environment names it.
 fn resource(relay_name: &str) -> Resource {
-    // The SDK detects a name in `OTEL_RESOURCE_ATTRIBUTES`, and otherwise makes up `unknown_service…`.
+    // The SDK detects a name in `OTEL_RESOURCE_ATTRIBUTES`, and otherwise makes up
+    // `unknown_service…`.
     let detected = Resource::builder().build().get(&"service.name".into());
     let detected_name =
         detected.map(|name| name.to_string()).filter(|name| !name.starts_with("unknown_service"));
@@ -135,7 +140,8 @@ fn resource(relay_name: &str) -> Resource {
         .build()
 }
 
-/// Reads a positive number from the environment. An invalid value gives `default`, as OpenTelemetry specifies.
+/// Reads a positive number from the environment. An invalid value gives `default`, as OpenTelemetry
+/// specifies.
 fn env_number_or(name: &str, default: usize) -> usize {
     env_var(name)
         .and_then(|it| it.parse().ok())

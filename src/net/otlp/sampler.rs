@@ -1,15 +1,16 @@
 //! Decides which traces the relay exports spans for, as `OTEL_TRACES_SAMPLER` configures it.
 //!
-//! The relay creates a span only if the application has sampled its parent, so every `parentbased_*` sampler
-//! accepts all spans. The SDK's own parsing is not used, because it is case-sensitive and silently ignores mistakes.
+//! The relay creates a span only if the application has sampled its parent, so every
+//! `parentbased_*` sampler accepts all spans. The SDK's own parsing is not used, because it is
+//! case-sensitive and silently ignores mistakes.
 
 use opentelemetry::Context;
 use opentelemetry::trace::SpanKind;
 use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample as _};
 use tracing::warn;
 
-/// Returns a function that takes a trace ID and tells whether to export that trace's spans. `name` and `argument`
-/// are the values of `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`.
+/// Returns a function that takes a trace ID and tells whether to export that trace's spans. `name`
+/// and `argument` are the values of `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`.
 pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u128) -> bool + use<> {
     let sampler = match name.map(str::to_lowercase).as_deref() {
         None
@@ -30,7 +31,8 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
         }
     };
     move |trace_id| {
-        // These samplers use only the trace ID, so the parent, the attributes and the links are left empty.
+        // These samplers use only the trace ID, so the parent, the attributes and the links are
+        // left empty.
         let result = sampler.should_sample(
             None::<&Context>,
             trace_id.into(),
@@ -59,11 +61,12 @@ fn parse_ratio(argument: &str) -> f64 {
 mod tests {
     #[test]
     fn names_ignore_case_and_invalid_values_sample_everything() {
-        // `samples` tells whether the largest trace ID is sampled. A ratio sampler accepts only the IDs below a threshold, so it accepts
-        // the largest one only at a ratio of 1.
+        // `samples` tells whether the largest trace ID is sampled. A ratio sampler accepts only the
+        // IDs below a threshold, so it accepts the largest one only at a ratio of 1.
         let samples = |name, argument| super::sampler(Some(name), Some(argument))(u128::MAX);
         assert!(!samples("ALWAYS_OFF", "") && !samples("TraceIdRatio", "0.5"));
-        // An invalid ratio, a parent-based sampler and an unsupported sampler each sample everything.
+        // An invalid ratio, a parent-based sampler and an unsupported sampler each sample
+        // everything.
         assert!(
             samples("traceidratio", "-1")
                 && samples("parentbased_traceidratio", "0")

@@ -1,4 +1,5 @@
-//! Reads subjects and schemas from a schema registry, through Confluent's API or version 2 of Apicurio's own.
+//! Reads subjects and schemas from a schema registry, through Confluent's API or version 2 of
+//! Apicurio's own.
 //!
 //! Apicurio calls a subject an *artifact*, and keeps artifacts in *artifact groups*. It gives each
 //! version a *global ID*, and each distinct schema text a *content ID*. This client hides these
@@ -30,7 +31,8 @@ const MAX_ARTIFACTS: usize = 100_000;
 const SILENT_RATE_LIMIT_RETRIES: u32 = 2;
 /// How long a command repeats a request after rate limit errors.
 const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
-/// The longest `Retry-After` that is honored, so that a mistaken one cannot suspend a load for hours.
+/// The longest `Retry-After` that is honored, so that a mistaken one cannot suspend a load for
+/// hours.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The delays after rate limit errors, in addition to `Retry-After`.
 const RATE_LIMIT_BACKOFF: BackoffPolicy =
@@ -43,14 +45,15 @@ pub(super) struct RegistryClient<'a> {
     group: Option<&'a str>,
     /// Which of Apicurio's two IDs serves as the schema ID.
     id_type: IdType,
-    /// The URL has responded as a registry before. An unexpected response then counts as a proxy's error page during
-    /// an outage, and not as a sign of a wrong URL.
+    /// The URL has responded as a registry before. An unexpected response then counts as a proxy's
+    /// error page during an outage, and not as a sign of a wrong URL.
     is_url_verified: bool,
     /// Whether a request waits for the registry's rate limit however long that takes.
     outlasts_rate_limit: bool,
     /// Whether Confluent's API also returns a version that is soft-deleted or disabled.
     includes_deleted: bool,
-    /// The subject that is being refreshed, or `None` during a load. A refresh times out unless its progress is reported to the subject.
+    /// The subject that is being refreshed, or `None` during a load. A refresh times out unless
+    /// its progress is reported to the subject.
     subject_in_refresh: Option<&'a Subject>,
 }
 
@@ -70,16 +73,18 @@ pub(super) struct RegisteredSchema {
     pub(super) rule_set: Option<RuleSet>,
     /// The subject in which the registry has found the version.
     subject: Option<String>,
-    /// The qualifier of the version's schema context, such as `:.prod:`. It is empty if neither the request nor the response has one.
+    /// The qualifier of the version's schema context, such as `:.prod:`. It is empty if neither
+    /// the request nor the response has one.
     #[serde(skip)]
     pub(super) context: String,
 }
 
 impl RegisteredSchema {
-    /// Determines the version's context, and qualifies its references, which the registry resolves in that context.
+    /// Determines the version's context, and qualifies its references, which the registry resolves
+    /// in that context.
     ///
-    /// The response takes precedence over `requested_subject`, because Confluent's registry searches the other contexts for a
-    /// version that the default context lacks.
+    /// The response takes precedence over `requested_subject`, because Confluent's registry
+    /// searches the other contexts for a version that the default context lacks.
     fn with_context(mut self, requested_subject: &str) -> Self {
         let reported = self.subject.as_deref().and_then(qualifier_of_subject);
         let qualifier = reported.or(qualifier_of_subject(requested_subject));
@@ -130,7 +135,8 @@ impl<'a> RegistryClient<'a> {
         Self { group: config.group.as_deref(), id_type, ..Self::confluent(&config.endpoint) }
     }
 
-    /// Creates a client for Confluent's API. That API has only one kind of ID, so `id_type` has no effect.
+    /// Creates a client for Confluent's API. That API has only one kind of ID, so `id_type` has no
+    /// effect.
     pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
         Self {
             endpoint,
@@ -143,7 +149,8 @@ impl<'a> RegistryClient<'a> {
         }
     }
 
-    /// Returns a client that treats unexpected responses as transient, because the URL is known to be correct.
+    /// Returns a client that treats unexpected responses as transient, because the URL is known to
+    /// be correct.
     pub(super) fn with_verified_url(self) -> Self {
         Self { is_url_verified: true, ..self }
     }
@@ -153,8 +160,9 @@ impl<'a> RegistryClient<'a> {
         Self { outlasts_rate_limit: true, ..self }
     }
 
-    /// Returns a client for a refresh of `subject`. It outlasts a rate limit, because a failed refresh would reject the events
-    /// that wait for a new version, and their route may drop them.
+    /// Returns a client for a refresh of `subject`. It outlasts a rate limit, because a failed
+    /// refresh would reject the events that wait for a new version, and their route may drop
+    /// them.
     pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
         Self { subject_in_refresh: Some(subject), ..self.outlasting_rate_limit() }
     }
@@ -166,7 +174,8 @@ impl<'a> RegistryClient<'a> {
         }
     }
 
-    /// Fetches the registry's JSON description of a subject's version, or of the latest if `version` is `None`.
+    /// Fetches the registry's JSON description of a subject's version, or of the latest if
+    /// `version` is `None`.
     pub(super) async fn fetch_version_metadata<T: DeserializeOwned>(
         self,
         subject: &str,
@@ -228,8 +237,9 @@ impl<'a> RegistryClient<'a> {
         Ok(RegisteredSchema { id, schema, references, ..RegisteredSchema::default() })
     }
 
-    /// Fetches all schemas that `root` references, directly or indirectly, and passes their texts and that of `root` to `compile`.
-    /// `name` is the subject or ID of `root`, and identifies it in messages.
+    /// Fetches all schemas that `root` references, directly or indirectly, and passes their texts
+    /// and that of `root` to `compile`. `name` is the subject or ID of `root`, and identifies
+    /// it in messages.
     pub(super) async fn compile<S: Send + 'static>(
         self,
         name: &str,
@@ -242,7 +252,8 @@ impl<'a> RegistryClient<'a> {
         };
         let mut texts = SchemaTexts::default();
         let mut pending = root.references.unwrap_or_default();
-        // The root schema must be added first. Its name is URL-encoded, because relative `$ref`s are resolved against it.
+        // The root schema must be added first. Its name is URL-encoded, because relative `$ref`s
+        // are resolved against it.
         texts.add(&encode_url_component(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {
@@ -252,7 +263,8 @@ impl<'a> RegistryClient<'a> {
                 } else {
                     None
                 };
-                // A schema can outlive the version that it references. One that references the latest means a live version.
+                // A schema can outlive the version that it references. One that references the
+                // latest means a live version.
                 let includes_deleted = !matches!(version.as_str(), "-1" | "latest");
                 let client = RegistryClient { group, includes_deleted, ..self };
                 let found = client.fetch_schema(&subject, Some(version)).await?;
@@ -261,7 +273,8 @@ impl<'a> RegistryClient<'a> {
             }
         }
 
-        // Compiling a large schema takes long enough to delay events, so it runs on a blocking thread.
+        // Compiling a large schema takes long enough to delay events, so it runs on a blocking
+        // thread.
         let compiled = tokio::task::spawn_blocking(move || compile(&texts)).await;
         compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
@@ -301,7 +314,8 @@ impl<'a> RegistryClient<'a> {
         serde_json::from_slice(&self.get(path, what).await?).map_err(|_| self.unexpected_answer())
     }
 
-    /// Returns the body of a successful GET request. `what` describes the requested resource in messages.
+    /// Returns the body of a successful GET request. `what` describes the requested resource in
+    /// messages.
     async fn get(self, path: &str, what: &str) -> Result<Bytes, Failure> {
         let answer = Box::pin(self.get_within_rate_limit(path)).await?;
         let address = &self.endpoint.address;
@@ -311,8 +325,8 @@ impl<'a> RegistryClient<'a> {
         let error_code = error_body.map(|body| body.error_code);
         let failure = match (status, error_code) {
             (StatusCode::OK, _) => return Ok(answer.into_body()),
-            // Only a 404 with the registry's error body means a missing schema. A wrong base URL gives a plain 404.
-            // Karapace also answers a denied read in this way.
+            // Only a 404 with the registry's error body means a missing schema. A wrong base URL
+            // gives a plain 404. Karapace also answers a denied read in this way.
             (StatusCode::NOT_FOUND, Some(_)) => Failure::fixable(format!(
                 "{registry} has no {what}"
             ))
@@ -339,8 +353,9 @@ impl<'a> RegistryClient<'a> {
         Err(failure.code(status.as_str()))
     }
 
-    /// Sends a GET request, and repeats it while the registry responds with 429. Waiting here preserves what the caller has already
-    /// fetched, whereas a load that started again would exceed the limit again.
+    /// Sends a GET request, and repeats it while the registry responds with 429. Waiting here
+    /// preserves what the caller has already fetched, whereas a load that started again would
+    /// exceed the limit again.
     async fn get_within_rate_limit(self, path: &str) -> Result<Response<Bytes>, Failure> {
         let EndpointConfig { url, address, credentials, tls } = self.endpoint;
         let peer = Peer {
@@ -372,7 +387,8 @@ impl<'a> RegistryClient<'a> {
             let requested_delay = retry_after(&answer).unwrap_or_default().min(MAX_RETRY_AFTER);
             let retry_at =
                 Instant::now() + requested_delay + RATE_LIMIT_BACKOFF.jittered_delay(retries);
-            // The registry is not silent, so the wait must neither time the refresh out nor start a second one.
+            // The registry is not silent, so the wait must neither time the refresh out nor start a
+            // second one.
             self.restart_refresh_timeout(retry_at);
             sleep_until(retry_at).await;
             retries = retries.saturating_add(1);

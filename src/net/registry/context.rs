@@ -1,7 +1,8 @@
 //! Parses the names of schema contexts, for the registry client.
 //!
-//! A *context* is a namespace in a Confluent registry, with its own subjects and its own schema IDs. A subject names its context
-//! with a *qualifier*, such as the `:.prod:` of `:.prod:orders-value`. A subject without one is in the context that the registry's URL
+//! A *context* is a namespace in a Confluent registry, with its own subjects and its own schema
+//! IDs. A subject names its context with a *qualifier*, such as the `:.prod:` of
+//! `:.prod:orders-value`. A subject without one is in the context that the registry's URL
 //! selects by ending in `/contexts/NAME`, or else in the default context.
 
 use percent_encoding::percent_decode_str;

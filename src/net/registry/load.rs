@@ -22,7 +22,8 @@ use crate::config::{
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 
-/// If a topic template matches more subjects than this, a relay preloads none, and loads each at its first use.
+/// If a topic template matches more subjects than this, a relay preloads none, and loads each at
+/// its first use.
 const MAX_PRELOADED_SUBJECTS: usize = 1000;
 const MAX_CONCURRENT_LOADS: usize = 16;
 
@@ -31,14 +32,16 @@ const MAX_CONCURRENT_LOADS: usize = 16;
 pub enum LoadPurpose {
     /// A starting relay, which can load further subjects and versions while it runs.
     Relay,
-    /// A standby instance, which only checks whether the latest versions have changed, and so needs no fallbacks.
+    /// A standby instance, which only checks whether the latest versions have changed, and so needs
+    /// no fallbacks.
     Standby,
     /// A command, which never refreshes the schemas, and so needs every subject now.
     Command,
 }
 
 impl LoadPurpose {
-    /// Adapts `client` to this purpose. A relay cannot run without its schemas, so only it waits indefinitely for a rate limit.
+    /// Adapts `client` to this purpose. A relay cannot run without its schemas, so only it waits
+    /// indefinitely for a rate limit.
     pub(super) fn configure(self, client: RegistryClient<'_>) -> RegistryClient<'_> {
         if self == Self::Relay { client.outlasting_rate_limit() } else { client }
     }
@@ -47,18 +50,20 @@ impl LoadPurpose {
 /// A summary of what [`load`] has loaded. The schemas themselves are stored in the routes.
 #[derive(Debug, Default)]
 pub struct LoadedSchemas {
-    /// One line of text for each subject's primary version, and a note if there were too many subjects to preload.
+    /// One line of text for each subject's primary version, and a note if there were too many
+    /// subjects to preload.
     pub versions: BTreeSet<String>,
     /// The topics whose subject matches a template but cannot be used.
     pub unusable: Vec<(String, Failure)>,
     /// The encryption rules that hold the events of a subject that a route names.
     pub holds: Vec<Failure>,
-    /// The warnings about rules that the relay does not apply. They include the encryption rules of subjects that only match a template,
-    /// because those may belong to other applications.
+    /// The warnings about rules that the relay does not apply. They include the encryption rules
+    /// of subjects that only match a template, because those may belong to other applications.
     pub rule_warnings: BTreeSet<String>,
 }
 
-/// Fetches and compiles the routes' schemas, and stores them in the `subjects` field of each schema setting.
+/// Fetches and compiles the routes' schemas, and stores them in the `subjects` field of each schema
+/// setting.
 pub async fn load(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -83,7 +88,8 @@ pub async fn load(
     Ok(loader.loaded)
 }
 
-/// Loads the rules for a `schema` setting whose payloads get the ID of `version`, and stores them in its `subjects`.
+/// Loads the rules for a `schema` setting whose payloads get the ID of `version`, and stores them
+/// in its `subjects`.
 pub async fn load_prefix_rules(
     config: &mut SchemaConfig,
     version: u32,
@@ -96,9 +102,10 @@ pub async fn load_prefix_rules(
     Ok(loader.loaded)
 }
 
-/// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the ID.
-/// `id_type` says which of its two kinds of ID an Apicurio registry should look up. `subject` is the route's subject, if it has a
-/// fixed one, and may name the schema context to which the ID belongs.
+/// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the
+/// ID. `id_type` says which of its two kinds of ID an Apicurio registry should look up. `subject`
+/// is the route's subject, if it has a fixed one, and may name the schema context to which the ID
+/// belongs.
 pub async fn avro_by_id(
     registry: &RegistryConfig,
     id_type: IdType,
@@ -128,7 +135,8 @@ pub(super) fn describe_unapplied_rules(version: &SchemaVersion) -> Option<String
     ))
 }
 
-/// Returns the reason if an encryption rule holds the events of a subject that has just been loaded.
+/// Returns the reason if an encryption rule holds the events of a subject that has just been
+/// loaded.
 fn hold_of(versions: &[SchemaVersion]) -> Option<&Failure> {
     let primary = versions.first()?;
     primary.initial_hold.as_ref().or(primary.encryption_failure.as_ref())
@@ -153,8 +161,8 @@ impl SchemaLoader {
         Ok(self.with_rule_enforcement(source, subjects, started_at))
     }
 
-    /// Makes encryption rules hold a relay's events. A command sends nothing, and `verify` must still find the records that were
-    /// delivered before a rule was added.
+    /// Makes encryption rules hold a relay's events. A command sends nothing, and `verify` must
+    /// still find the records that were delivered before a rule was added.
     fn with_rule_enforcement(
         &self,
         source: VersionSource<'_>,
@@ -170,8 +178,9 @@ impl SchemaLoader {
 
     /// Loads the subject of every topic that the route's `target` may name.
     ///
-    /// The topic template may also match subjects of unrelated applications, which the relay never uses. An unusable subject therefore
-    /// does not fail the load. Its failure is stored, and affects only the events for its topic.
+    /// The topic template may also match subjects of unrelated applications, which the relay never
+    /// uses. An unusable subject therefore does not fail the load. Its failure is stored, and
+    /// affects only the events for its topic.
     async fn load_topic_subjects(
         &mut self,
         source: VersionSource<'_>,
@@ -180,8 +189,8 @@ impl SchemaLoader {
     ) -> Result<Subjects, Failure> {
         let started_at = Instant::now();
         let subjects = self.purpose.configure(source.client).list_subjects().await?;
-        // The listing has shown that the URL is a registry's. From now on, an unexpected response is therefore classified as a transient
-        // outage, rather than as a wrong URL.
+        // The listing has shown that the URL is a registry's. From now on, an unexpected response
+        // is therefore classified as a transient outage, rather than as a wrong URL.
         let source = source.with_verified_url();
         let is_wanted = |name: &&str| match target {
             TargetConfig::Topic { topic, .. } => may_produce(topic, name),
@@ -224,7 +233,8 @@ impl SchemaLoader {
                     Err(failure) if failure.class() == FailureClass::Transient => {
                         return Err(failure.clone());
                     }
-                    // There are too many subjects to list each in the summary, which only says that the limit is exceeded.
+                    // There are too many subjects to list each in the summary, which only says that
+                    // the limit is exceeded.
                     _ if exceeds_preload_limit => {}
                     Err(failure) => {
                         self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
@@ -268,10 +278,12 @@ impl SchemaLoader {
     }
 }
 
-/// If the primary versions of all usable subjects have the same schema, returns the versions of the subject with the
-/// lowest schema ID. `subjects` pairs each topic with the result of loading its subject.
+/// If the primary versions of all usable subjects have the same schema, returns the versions of the
+/// subject with the lowest schema ID. `subjects` pairs each topic with the result of loading its
+/// subject.
 ///
-/// A subject with an encryption rule takes precedence, so that sharing its schema does not evade the rule.
+/// A subject with an encryption rule takes precedence, so that sharing its schema does not evade
+/// the rule.
 fn common_versions(
     subjects: &[(String, Result<SchemaVersions, Failure>)],
 ) -> Option<SchemaVersions> {
@@ -288,10 +300,11 @@ fn common_versions(
     have_same_schema.then(|| Arc::clone(versions))
 }
 
-/// Estimates whether `template` can render as `topic`, by checking that the topic contains all literal text of the template.
+/// Estimates whether `template` can render as `topic`, by checking that the topic contains all
+/// literal text of the template.
 ///
-/// A template may have a `rename`, which is a regex replacement that is applied to the rendered name. A topic that contains all literal
-/// text of that replacement also counts as a match.
+/// A template may have a `rename`, which is a regex replacement that is applied to the rendered
+/// name. A topic that contains all literal text of that replacement also counts as a match.
 fn may_produce(template: &TemplateText, topic: &str) -> bool {
     let is_in_topic = |part: &TemplatePart| match part {
         TemplatePart::Literal(text) => topic.contains(text),
@@ -322,7 +335,8 @@ mod tests {
              routes: [{{topic: '${{aggregate_type}}', avro: {{registry: 'http://{}', value: {{}}}}}}]",
             listener.local_addr().unwrap()
         );
-        // The mock registry lists one subject, and then answers the request for it with an HTML page.
+        // The mock registry lists one subject, and then answers the request for it with an HTML
+        // page.
         tokio::spawn(async move {
             for body in [r#"["order-value"]"#, "<html>"] {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();

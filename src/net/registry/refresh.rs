@@ -1,4 +1,5 @@
-//! Polls the schema registries for new versions and subjects, and adds them to the routes of a running relay.
+//! Polls the schema registries for new versions and subjects, and adds them to the routes of a
+//! running relay.
 //!
 //! Each [`Subject`] decides when its refresh is due, and this module makes the requests at a
 //! limited rate.
@@ -25,14 +26,15 @@ const REFRESHES_PER_TICK: usize = 2;
 /// The state of the schemas at one tick, for the relay's status and metrics.
 #[derive(Debug, Default)]
 pub struct RefreshReport {
-    /// The name of each subject whose loaded versions may be outdated, with the reason, sorted by name.
+    /// The name of each subject whose loaded versions may be outdated, with the reason, sorted by
+    /// name.
     pub failures: Vec<(String, Failure)>,
     /// How often a fallback version has encoded an event since the previous report.
     pub fallbacks: u64,
 }
 
-/// Refreshes the subjects in use until it is cancelled, and calls `on_report` at every tick. The schemas of `routes`
-/// must already be loaded.
+/// Refreshes the subjects in use until it is cancelled, and calls `on_report` at every tick. The
+/// schemas of `routes` must already be loaded.
 pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshReport)) {
     let sources = Vec::from_iter(routes.iter().flat_map(VersionSource::all_of_route));
     let mut tick = interval(TICK);
@@ -53,7 +55,8 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
             report.fallbacks += subjects.take_fallback_count();
             subjects.expire_preloaded_rules(now);
             for subject in subjects.in_use() {
-                // Events may be waiting for this subject's refresh. If the registry has not answered in time, this ends their wait.
+                // Events may be waiting for this subject's refresh. If the registry has not
+                // answered in time, this ends their wait.
                 subjects.check_timeout(&subject, now);
                 if let Some(failure) = subject.refresh_failure() {
                     report.failures.push((subject.name.clone(), failure));
@@ -64,12 +67,13 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
             }
         }
 
-        // The rank sorts subjects with waiting events first, and then those that have gone longest without a refresh. The subjects beyond
-        // this tick's limit wait for a later tick.
+        // The rank sorts subjects with waiting events first, and then those that have gone longest
+        // without a refresh. The subjects beyond this tick's limit wait for a later tick.
         due.sort_unstable_by_key(|(rank, ..)| *rank);
         for (_, source, subjects, subject) in due.into_iter().take(REFRESHES_PER_TICK) {
             subject.begin_refresh(now);
-            // The initial load has verified the registry's URL, so an unexpected response now means an outage.
+            // The initial load has verified the registry's URL, so an unexpected response now means
+            // an outage.
             running.push(refresh_subject(source.with_verified_url(), subjects, subject, now));
         }
 
@@ -78,7 +82,8 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
     }
 }
 
-/// Fetches the new versions of `subject`, and records the result in `subjects`, the collection that it belongs to.
+/// Fetches the new versions of `subject`, and records the result in `subjects`, the collection that
+/// it belongs to.
 async fn refresh_subject(
     source: VersionSource<'_>,
     subjects: &Subjects,

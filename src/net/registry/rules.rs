@@ -1,7 +1,9 @@
-//! Reads the rules that a Confluent registry stores with a schema version. Confluent's serializers run them, but the relay cannot.
+//! Reads the rules that a Confluent registry stores with a schema version. Confluent's serializers
+//! run them, but the relay cannot.
 //!
-//! The registry merges the default and override rule sets of its configuration into each version when that is registered. A
-//! version's own rule set is therefore complete, and changing a rule takes a new version.
+//! The registry merges the default and override rule sets of its configuration into each version
+//! when that is registered. A version's own rule set is therefore complete, and changing a rule
+//! takes a new version.
 
 use serde::Deserialize;
 

@@ -1,4 +1,5 @@
-//! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
+//! Fetches and compiles the versions of a registry subject that a route may use, at startup and at
+//! each refresh.
 
 use tokio::time::Instant;
 
@@ -16,7 +17,8 @@ const MAX_VERSIONS_COMPARED_WITH_FILE: usize = 20;
 /// Selects the latest version of a subject.
 const LATEST: Option<u32> = None;
 
-/// Fetches versions for one schema setting of a route: `avro.key`, `avro.value`, `json_schema` or `schema`.
+/// Fetches versions for one schema setting of a route: `avro.key`, `avro.value`, `json_schema` or
+/// `schema`.
 #[derive(Clone, Copy)]
 pub(super) struct VersionSource<'a> {
     pub(super) client: RegistryClient<'a>,
@@ -43,7 +45,8 @@ impl<'a> VersionSource<'a> {
     /// Returns the source for a `json_schema` setting, or `None` if the setting has no registry.
     pub(super) fn json(config: &'a JsonSchemaConfig) -> Option<Self> {
         let (registry, _subject, version) = config.registered.as_ref()?;
-        // Apicurio has two kinds of schema ID. A record carries no ID for a JSON Schema, so the kind is not configurable here.
+        // Apicurio has two kinds of schema ID. A record carries no ID for a JSON Schema, so the
+        // kind is not configurable here.
         let client = RegistryClient::new(registry, IdType::Global);
         Some(Self { client, kind: SchemaKind::Json(config), version: *version })
     }
@@ -54,7 +57,8 @@ impl<'a> VersionSource<'a> {
         Self { client, kind: SchemaKind::Prefix(config), version }
     }
 
-    /// Returns the source and the loaded subjects of each schema setting of `route` that uses a registry.
+    /// Returns the source and the loaded subjects of each schema setting of `route` that uses a
+    /// registry.
     pub(super) fn all_of_route(
         route: &'a RouteConfig,
     ) -> impl Iterator<Item = (Self, &'a Subjects)> {
@@ -73,12 +77,14 @@ impl<'a> VersionSource<'a> {
         json.chain(avro).chain(prefix)
     }
 
-    /// Returns a source that treats unexpected responses as an outage, because the URL is known to be a registry's.
+    /// Returns a source that treats unexpected responses as an outage, because the URL is known to
+    /// be a registry's.
     pub(super) fn with_verified_url(self) -> Self {
         Self { client: self.client.with_verified_url(), ..self }
     }
 
-    /// Returns a source that restarts the refresh timeout of `subject` whenever it has fetched a version.
+    /// Returns a source that restarts the refresh timeout of `subject` whenever it has fetched a
+    /// version.
     pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
         Self { client: self.client.reporting_progress_to(subject), ..self }
     }
@@ -92,7 +98,8 @@ impl<'a> VersionSource<'a> {
         }
     }
 
-    /// Returns whether an encryption rule holds the route's events. `json_schema` writes no schema ID, so it never does.
+    /// Returns whether an encryption rule holds the route's events. `json_schema` writes no schema
+    /// ID, so it never does.
     pub(super) fn enforces_encryption_rules(self) -> bool {
         match self.kind {
             SchemaKind::Avro(config) => config.enforces_encryption_rules(),
@@ -101,7 +108,8 @@ impl<'a> VersionSource<'a> {
         }
     }
 
-    /// Returns the reason to hold events, if `found` has an encryption rule that the route enforces.
+    /// Returns the reason to hold events, if `found` has an encryption rule that the route
+    /// enforces.
     fn encryption_failure(self, subject: &str, found: &RegisteredSchema) -> Option<Failure> {
         if !self.enforces_encryption_rules() {
             return None;
@@ -136,8 +144,8 @@ impl<'a> VersionSource<'a> {
         names
     }
 
-    /// Loads a subject for the first time. Returns the primary version, followed by its fallbacks if `with_fallbacks`
-    /// is set and the route follows new versions.
+    /// Loads a subject for the first time. Returns the primary version, followed by its fallbacks
+    /// if `with_fallbacks` is set and the route follows new versions.
     pub(super) async fn fetch_initial_versions(
         self,
         subject: &str,
@@ -162,9 +170,11 @@ impl<'a> VersionSource<'a> {
         Ok([vec![primary], fallbacks].concat())
     }
 
-    /// Returns the reason to hold a pinned version's events, if the latest version has an encryption rule.
+    /// Returns the reason to hold a pinned version's events, if the latest version has an
+    /// encryption rule.
     ///
-    /// A login that may read only the pinned version must not prevent the start. That version's own rules still apply.
+    /// A login that may read only the pinned version must not prevent the start. That version's own
+    /// rules still apply.
     async fn fetch_hold_of_pinned(self, subject: &str) -> Result<Option<Failure>, Failure> {
         match self.client.fetch_schema(subject, LATEST).await {
             Ok(latest) => Ok(self.encryption_failure(subject, &latest)),
@@ -178,8 +188,9 @@ impl<'a> VersionSource<'a> {
 
     /// Fetches the versions that were registered after the `known` ones, newest first.
     ///
-    /// If any are known, `update_hold` first receives the reason to hold the events, or `None`. An encryption rule thus takes effect even if
-    /// its version is unusable, or if a later request fails.
+    /// If any are known, `update_hold` first receives the reason to hold the events, or `None`. An
+    /// encryption rule thus takes effect even if its version is unusable, or if a later request
+    /// fails.
     pub(super) async fn fetch_new_versions(
         self,
         subject: &str,
@@ -192,14 +203,16 @@ impl<'a> VersionSource<'a> {
         };
         let (subject, latest) = match self.fetch_latest_in_context(subject, &primary.context).await
         {
-            // With the setting `shared`, a topic whose subject does not exist (404) borrows the versions of another topic's subject,
-            // `primary.subject`. New versions are fetched from that other subject until the topic's own is registered.
+            // With the setting `shared`, a topic whose subject does not exist (404) borrows the
+            // versions of another topic's subject, `primary.subject`. New versions are
+            // fetched from that other subject until the topic's own is registered.
             Err(failure) if primary.subject != subject && failure.error_code() == Some("404") => (
                 &*primary.subject,
                 self.fetch_latest_in_context(&primary.subject, &primary.context).await?,
             ),
-            // Redpanda denies access even to a missing subject. The other subject's rule must still hold the events, but its lack of
-            // one releases nothing, because the unreadable subject may have its own.
+            // Redpanda denies access even to a missing subject. The other subject's rule must still
+            // hold the events, but its lack of one releases nothing, because the
+            // unreadable subject may have its own.
             Err(failure) if primary.subject != subject && failure.error_code() == Some("403") => {
                 let shared =
                     self.fetch_latest_in_context(&primary.subject, &primary.context).await?;
@@ -223,11 +236,13 @@ impl<'a> VersionSource<'a> {
             .filter_map(|version| version.number.parse().ok());
         let latest = self.compile(subject, latest).await?;
         let newest_known = known_numbers.max().unwrap_or(0);
-        // The registry's latest version can be older than a known version only if the known one was deleted.
+        // The registry's latest version can be older than a known version only if the known one was
+        // deleted.
         let newest_was_deleted =
             latest.number.parse().is_ok_and(|number: u32| number < newest_known);
         let mut others = if newest_was_deleted {
-            // The new latest version may be compatible with earlier ones with which the deleted version was not.
+            // The new latest version may be compatible with earlier ones with which the deleted
+            // version was not.
             self.fetch_fallbacks(&latest).await?
         } else {
             self.fetch_between(&latest, newest_known).await?
@@ -236,8 +251,8 @@ impl<'a> VersionSource<'a> {
         Ok([vec![latest], others].concat())
     }
 
-    /// Fetches the latest version of `subject`. If the registry finds it outside `context`, the subject counts as missing, because the
-    /// schema IDs of different contexts are unrelated.
+    /// Fetches the latest version of `subject`. If the registry finds it outside `context`, the
+    /// subject counts as missing, because the schema IDs of different contexts are unrelated.
     async fn fetch_latest_in_context(
         self,
         subject: &str,
@@ -253,10 +268,12 @@ impl<'a> VersionSource<'a> {
         Ok(latest)
     }
 
-    /// Fetches the earlier versions with which `latest` is backward or forward compatible. A JSON Schema has no fallbacks.
+    /// Fetches the earlier versions with which `latest` is backward or forward compatible. A JSON
+    /// Schema has no fallbacks.
     ///
-    /// Under forward compatibility, producers are upgraded before consumers. While an application writes the earlier format, its
-    /// consumers therefore still read it, even if `latest` cannot.
+    /// Under forward compatibility, producers are upgraded before consumers. While an application
+    /// writes the earlier format, its consumers therefore still read it, even if `latest`
+    /// cannot.
     async fn fetch_fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
         let Some(newest) = latest.avro() else { return Ok(Vec::new()) };
         // Version numbers begin at 1, so the bound 0 excludes none.
@@ -270,8 +287,9 @@ impl<'a> VersionSource<'a> {
         Ok(versions)
     }
 
-    /// Fetches the versions strictly between the number `after` and `newest`, newest first. It tries at most
-    /// [`MAX_OTHER_VERSIONS`] numbers, and skips the versions that are deleted or unusable.
+    /// Fetches the versions strictly between the number `after` and `newest`, newest first. It
+    /// tries at most [`MAX_OTHER_VERSIONS`] numbers, and skips the versions that are deleted or
+    /// unusable.
     async fn fetch_between(
         self,
         newest: &SchemaVersion,
@@ -289,11 +307,11 @@ impl<'a> VersionSource<'a> {
         Ok(versions)
     }
 
-    /// Finds the registered version that equals the local schema `file`, beginning with `candidate`, which is the
-    /// pinned or latest version.
+    /// Finds the registered version that equals the local schema `file`, beginning with
+    /// `candidate`, which is the pinned or latest version.
     ///
-    /// Unless the version is pinned, earlier versions are searched too. Otherwise, registering a newer version would
-    /// prevent the next start of a relay whose file is unchanged.
+    /// Unless the version is pinned, earlier versions are searched too. Otherwise, registering a
+    /// newer version would prevent the next start of a relay whose file is unchanged.
     async fn find_version_matching_file(
         self,
         file: &AvroSchema,
@@ -325,8 +343,9 @@ impl<'a> VersionSource<'a> {
         .fix("register the file, and set `version` to its version"))
     }
 
-    /// Fetches another version of the subject of `newer`. Returns `None` after a permanent failure, as when it was deleted or does not
-    /// compile, and if the registry substitutes a version from another context.
+    /// Fetches another version of the subject of `newer`. Returns `None` after a permanent failure,
+    /// as when it was deleted or does not compile, and if the registry substitutes a version
+    /// from another context.
     async fn fetch_if_usable(
         self,
         newer: &SchemaVersion,
@@ -346,7 +365,8 @@ impl<'a> VersionSource<'a> {
         .await
     }
 
-    /// Compiles a fetched schema with its references. Fails if its type is not the one that the route expects.
+    /// Compiles a fetched schema with its references. Fails if its type is not the one that the
+    /// route expects.
     async fn compile(
         self,
         subject: &str,

@@ -1,7 +1,9 @@
-//! Verifies a server's certificate by pinning, which commands use to reach the relay's own HTTP endpoint.
+//! Verifies a server's certificate by pinning, which commands use to reach the relay's own HTTP
+//! endpoint.
 //!
-//! The pinned certificate is accepted whatever its issuer, host names and expiry. Any other certificate is verified
-//! against the trusted CAs. In both cases, the server must prove that it has the private key.
+//! The pinned certificate is accepted whatever its issuer, host names and expiry. Any other
+//! certificate is verified against the trusted CAs. In both cases, the server must prove that it
+//! has the private key.
 
 use std::sync::Arc;
 
@@ -15,7 +17,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 pub(super) struct PinnedVerifier {
     /// The content of the pinned certificate file. Only its first certificate is pinned.
     chain: Vec<CertificateDer<'static>>,
-    /// The standard verifier for all other certificates. It is `None` if no CA is trusted, and they are all rejected.
+    /// The standard verifier for all other certificates. It is `None` if no CA is trusted, and
+    /// they are all rejected.
     fallback: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

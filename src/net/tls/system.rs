@@ -1,6 +1,8 @@
-//! Verifies HTTP servers against the system's CAs, which are cached because reading them takes many milliseconds of CPU.
+//! Verifies HTTP servers against the system's CAs, which are cached because reading them takes many
+//! milliseconds of CPU.
 //!
-//! The CAs are not read until they are needed, so plain HTTP costs nothing unless a proxy or a redirect leads to TLS.
+//! The CAs are not read until they are needed, so plain HTTP costs nothing unless a proxy or a
+//! redirect leads to TLS.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -17,10 +19,11 @@ use tokio::time::Instant;
 use super::system_roots;
 use crate::primitives::failure::Failure;
 
-/// How long the CAs are cached, and thus how long a handshake still trusts a CA that was removed from the system.
+/// How long the CAs are cached, and thus how long a handshake still trusts a CA that was removed
+/// from the system.
 const MAX_AGE_TO_ACCEPT: Duration = Duration::from_secs(300);
-/// If a server fails verification and the cache is older than this, the CAs are read again for a second attempt. The server's CA may
-/// have been installed since.
+/// If a server fails verification and the cache is older than this, the CAs are read again for a
+/// second attempt. The server's CA may have been installed since.
 const MAX_AGE_TO_REJECT: Duration = Duration::from_secs(1);
 
 /// The verifier that all HTTP clients of the process share.

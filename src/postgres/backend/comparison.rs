@@ -1,11 +1,14 @@
-//! Compares parked events with their tables at the start of a session, before the core loads its parked queues.
+//! Compares parked events with their tables at the start of a session, before the core loads its
+//! parked queues.
 //!
-//! A *copy* is a parked event whose row is about to be read from its table. Copies are removed, because an earlier row of
-//! the same key would otherwise queue behind them. While a backfill replaces a slot, some copies are kept to preserve their
-//! commit order, and the backfill omits their rows instead.
+//! A *copy* is a parked event whose row is about to be read from its table. Copies are removed,
+//! because an earlier row of the same key would otherwise queue behind them. While a backfill
+//! replaces a slot, some copies are kept to preserve their commit order, and the backfill omits
+//! their rows instead.
 //!
-//! If the comparison fails for a table, the session neither reads the table nor retries its parked events. It does not know whether a key's
-//! rows or its parked events are older, so sending either could break the key's order.
+//! If the comparison fails for a table, the session neither reads the table nor retries its parked
+//! events. It does not know whether a key's rows or its parked events are older, so sending either
+//! could break the key's order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,12 +36,14 @@ use crate::primitives::sabotage::{self, Fault};
 const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 
-/// The tables that could not be compared with their parked events. A background task, the *probe*, repeats the comparisons until this is dropped.
+/// The tables that could not be compared with their parked events. A background task, the *probe*,
+/// repeats the comparisons until this is dropped.
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
-    /// For each table OID, a filter that recognizes the rows whose copies stay parked, so that the backfill can omit them. The filters are
-    /// built during the comparison, because the core may deliver and remove some copies before the backfill starts.
+    /// For each table OID, a filter that recognizes the rows whose copies stay parked, so that the
+    /// backfill can omit them. The filters are built during the comparison, because the core
+    /// may deliver and remove some copies before the backfill starts.
     pub(super) kept_copies: HashMap<u32, CopyFilter>,
     /// The probing task sets this once one of the tables can be compared.
     has_recovered: Arc<AtomicBool>,
@@ -46,7 +51,8 @@ pub struct UncomparedTables {
 }
 
 impl UncomparedTables {
-    /// Removes the copies of every table that has parked events, and returns the tables for which that failed.
+    /// Removes the copies of every table that has parked events, and returns the tables for which
+    /// that failed.
     pub(super) async fn remove_parked_copies(
         session: &SqlSession,
         settings: &Settings,
@@ -57,8 +63,9 @@ impl UncomparedTables {
         let mut uncompared = Self::default();
         let tables_with_parked_events = owner.holder.tables_with_queues(session).await?;
         if !tables_with_parked_events.is_empty() {
-            // Another instance locks the relay's state row while it tries to take over. Wait for that lock here: a comparison has a short
-            // lock timeout, and its failure would be mistaken for a problem with the outbox table.
+            // Another instance locks the relay's state row while it tries to take over. Wait for
+            // that lock here: a comparison has a short lock timeout, and its failure
+            // would be mistaken for a problem with the outbox table.
             owner.holder.wait_for_unlocked_row(session).await?;
         }
 
@@ -77,7 +84,8 @@ impl UncomparedTables {
             )
             .await
             {
-                // This sabotage lets the session read the table anyway, although its copies are still parked.
+                // This sabotage lets the session read the table anyway, although its copies are
+                // still parked.
                 Err(_) if sabotage::active(Fault::IgnoreFailedComparison) => {}
                 // Only this table is affected, so the session can start without it.
                 Err(failure) if is_table_specific(&failure) => {
@@ -103,7 +111,8 @@ impl UncomparedTables {
         self.has_recovered.load(Ordering::Relaxed)
     }
 
-    /// Spawns the task that repeats the failed comparisons as dry runs, and sets `has_recovered` once one succeeds.
+    /// Spawns the task that repeats the failed comparisons as dry runs, and sets `has_recovered`
+    /// once one succeeds.
     fn start_probe(
         &mut self,
         settings: Settings,
@@ -128,7 +137,8 @@ impl UncomparedTables {
     }
 }
 
-/// Returns whether any of the tables `names` can be compared now, or is gone and so needs no comparison.
+/// Returns whether any of the tables `names` can be compared now, or is gone and so needs no
+/// comparison.
 async fn can_compare_any(
     settings: &Settings,
     config: &Config<PostgresConfig>,
@@ -160,9 +170,11 @@ async fn can_compare_any(
     Ok(false)
 }
 
-/// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes nothing.
+/// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes
+/// nothing.
 ///
-/// Returns a filter that recognizes the kept copies if the table's backfill replaces a slot, and `None` otherwise.
+/// Returns a filter that recognizes the kept copies if the table's backfill replaces a slot, and
+/// `None` otherwise.
 async fn remove_copies_of_table(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -173,11 +185,13 @@ async fn remove_copies_of_table(
     is_dry_run: bool,
 ) -> Result<Option<CopyFilter>, Failure> {
     let plan = state.plan_for(source, catalog, table);
-    // This SQL condition selects those unprocessed rows that are certain to be read from the table. It depends on whether the relay reads
-    // from the slot or from the tables, and on whether this table has the transaction ID and order columns for polling.
+    // This SQL condition selects those unprocessed rows that are certain to be read from the table.
+    // It depends on whether the relay reads from the slot or from the tables, and on whether
+    // this table has the transaction ID and order columns for polling.
     let will_be_read = match (state.checkpoint.source, table.xid_and_order_sql()) {
-        // While the slot is in use, a backfill reads only its *target*: the rows that its survey has measured. The events of later rows
-        // must stay parked, because the slot may have passed them already, and nothing would read them again.
+        // While the slot is in use, a backfill reads only its *target*: the rows that its survey
+        // has measured. The events of later rows must stay parked, because the slot may
+        // have passed them already, and nothing would read them again.
         (Source::Slot, _) if plan.will_backfill() => {
             plan.backfill_target().map_or("true".to_owned(), |target| target.rows_sql(table))
         }
@@ -190,27 +204,32 @@ async fn remove_copies_of_table(
         }
         _ => return Ok(None),
     };
-    // This fails if events can no longer be built from the table's columns. `CHANGED` is the error code for an altered table.
+    // This fails if events can no longer be built from the table's columns. `CHANGED` is the error
+    // code for an altered table.
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
 
-    // A copy can be removed only if its key's later parked events will be read again too, or they would overtake it. The slot
-    // provides that for the events from this position on. Without a slot nothing is streamed again, which the highest LSN expresses.
+    // A copy can be removed only if its key's later parked events will be read again too, or they
+    // would overtake it. The slot provides that for the events from this position on. Without a
+    // slot nothing is streamed again, which the highest LSN expresses.
     let repeated_from = match state.checkpoint.source {
         Source::Slot => state.checkpoint.position,
         Source::Tables => Lsn::new(u64::MAX),
     };
 
-    // The poller may be about to switch to a status column that the stored state does not know yet. It would then skip the rows that are
-    // already marked in that column, so their events must stay parked.
+    // The poller may be about to switch to a status column that the stored state does not know yet.
+    // It would then skip the rows that are already marked in that column, so their events must
+    // stay parked.
     let status_column = table.polling_status_column().ok().flatten();
     let is_unmarked = match status_column {
         Some(column) if source.mode == SourceMode::Table => column.is_unmarked_sql(),
         _ => "true".to_owned(),
     };
-    // `pending_sql` selects the unprocessed rows, except those that an interrupted read has already settled.
+    // `pending_sql` selects the unprocessed rows, except those that an interrupted read has already
+    // settled.
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
-    // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is `None`.
+    // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is
+    // `None`.
     let kept_before = state.parked_kept_before(source, &plan);
     holder
         .remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)

@@ -1,4 +1,5 @@
-//! Finds the existing rows that a relay skips at its first start, so that the backend can warn about them.
+//! Finds the existing rows that a relay skips at its first start, so that the backend can warn
+//! about them.
 //!
 //! `pgoutbox init` normally reports these rows. It has not done so in three cases:
 //!
@@ -17,7 +18,8 @@ use crate::primitives::failure::Failure;
 
 const APPLICATION_NAME: &str = "pgoutbox check";
 
-/// Returns a notice about the rows that the next session skips, or `None` if there is nothing to report.
+/// Returns a notice about the rows that the next session skips, or `None` if there is nothing to
+/// report.
 pub(super) async fn skipped_rows(
     settings: &Settings,
     config: &Config<PostgresConfig>,
@@ -25,8 +27,9 @@ pub(super) async fn skipped_rows(
 ) -> Result<Option<SkipNotice>, Failure> {
     let source = &config.source;
     // `report.view` is the relay's stored state with its tables, or `None` if it has no state yet.
-    // A `Deployment` says whether a relay is configured or a trial, and which sinks it has. This branch applies if a printing trial has
-    // written the state, and this process has a sink that does more than print.
+    // A `Deployment` says whether a relay is configured or a trial, and which sinks it has. This
+    // branch applies if a printing trial has written the state, and this process has a sink
+    // that does more than print.
     if let Some(view) = &report.view
         && view.stored.recorded_deployment().is_some_and(Deployment::is_printing_trial)
         && Deployment::of(config).delivers()
@@ -47,21 +50,23 @@ pub(super) async fn skipped_rows(
     let session = &client::connect(settings, APPLICATION_NAME).await?;
     Ok(match &report.view {
         None => {
-            // The catalog describes the configured tables and those that the stored state lists. Without a state, there are only the
-            // former.
+            // The catalog describes the configured tables and those that the stored state lists.
+            // Without a state, there are only the former.
             let registered_oids = Vec::new();
             let catalog = Catalog::read(session, source, registered_oids).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await
         }
-        // The oldest state format, `V0`, stores no epoch. Its epoch always reads as 0, so this may not be the first session, and
-        // nothing is reported.
+        // The oldest state format, `V0`, stores no epoch. Its epoch always reads as 0, so this may
+        // not be the first session, and nothing is reported.
         Some(_) if StateFormat::of_table(session).await? == StateFormat::V0 => None,
-        // The state records a creation time only for a slot that pgoutbox has created. Without that time, the slot was adopted.
+        // The state records a creation time only for a slot that pgoutbox has created. Without that
+        // time, the slot was adopted.
         Some(RelayView { stored, catalog, .. }) if stored.row.created_at.is_none() => {
             SkipNotice::of_adopted_slot(session, source, catalog).await
         }
         Some(RelayView { state, catalog, .. }) => {
-            // No session has run yet, so the rows that already count as processed are the skipped ones.
+            // No session has run yet, so the rows that already count as processed are the skipped
+            // ones.
             let tables = catalog.tables.values();
             let rows: Vec<_> = tables
                 .map(|table| SkippedRows::existing(table, state.processed_sql(table).as_str()))

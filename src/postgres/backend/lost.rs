@@ -1,5 +1,6 @@
-//! Records how a session failed. The backend uses this to decide where the next session resumes, whether a retry can
-//! succeed, and whether a failover has lost transactions that were already read.
+//! Records how a session failed. The backend uses this to decide where the next session resumes,
+//! whether a retry can succeed, and whether a failover has lost transactions that were already
+//! read.
 
 use tracing::info;
 
@@ -19,23 +20,26 @@ pub struct FailedSession {
     pub failure: Failure,
     /// All events before this position are settled.
     pub position: Position,
-    /// What the source knew when it ended: its server, and how far it had read and stored its progress.
+    /// What the source knew when it ended: its server, and how far it had read and stored its
+    /// progress.
     pub source_state: EndedSession,
 }
 
 impl FailedSession {
     /// Returns the server that the session read from, and the position at which to continue there.
     ///
-    /// Continuing is safe only if the slot has had no other reader since, and the server was not restored to an earlier point. `view`, the
-    /// current stored state, proves both if it still has the session's progress and its epoch.
-    /// The oldest state format has no epoch, and so proves nothing. Without the proof, the result is `None`, and the stream must start
+    /// Continuing is safe only if the slot has had no other reader since, and the server was not
+    /// restored to an earlier point. `view`, the current stored state, proves both if it still
+    /// has the session's progress and its epoch. The oldest state format has no epoch, and so
+    /// proves nothing. Without the proof, the result is `None`, and the stream must start
     /// at the slot's own position.
     pub fn resume_point(
         &self,
         source: &PostgresConfig,
         view: Option<&RelayView>,
     ) -> Option<(Identity, Position)> {
-        // Only a configured slot needs the proof. Without one, the relay uses a temporary slot, which no other process can read.
+        // Only a configured slot needs the proof. Without one, the relay uses a temporary slot,
+        // which no other process can read.
         if let Some(slot) = &source.slot {
             // This is what the failed session last wrote to the stored state, if anything.
             let (epoch, stored_position) = self.source_state.written?;
@@ -55,8 +59,9 @@ impl FailedSession {
         Some((self.source_state.server.clone(), self.position))
     }
 
-    /// Returns a warning if a lagging standby was promoted, and lacks transactions whose events this session has read and may
-    /// have delivered. `primary` is the current primary, if the caller knows it.
+    /// Returns a warning if a lagging standby was promoted, and lacks transactions whose events
+    /// this session has read and may have delivered. `primary` is the current primary, if the
+    /// caller knows it.
     ///
     /// This blocks while it reads the timeline history over a replication connection.
     pub fn describe_failover_loss(
@@ -83,7 +88,8 @@ impl FailedSession {
             return Ok(None);
         }
 
-        // This is where the new primary left the old timeline. Whatever the old primary wrote after that LSN is lost.
+        // This is where the new primary left the old timeline. Whatever the old primary wrote after
+        // that LSN is lost.
         let end = connection.end_of_timeline(old_primary.timeline, primary.timeline)?;
         Ok(end.filter(|end| last_event_lsn > end).map(|end| {
             format!(
@@ -95,7 +101,9 @@ impl FailedSession {
         }))
     }
 
-    /// Returns whether the session failed at an unsendable row, and `slot` has not moved past that row's commit. Until an operator moves the slot, a retry would only redeliver the events before the row.
+    /// Returns whether the session failed at an unsendable row, and `slot` has not moved past that
+    /// row's commit. Until an operator moves the slot, a retry would only redeliver the events
+    /// before the row.
     pub fn is_retry_futile(&self, slot: Option<&SlotInfo>) -> bool {
         // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };

@@ -1,4 +1,5 @@
-//! Opens a session that reads rows directly from the outbox tables. The backend does this for two actions:
+//! Opens a session that reads rows directly from the outbox tables. The backend does this for two
+//! actions:
 //!
 //! - `SessionAction::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
 //! - `SessionAction::Backfill` reads the pinned tables, while the slot retains all later changes.
@@ -36,22 +37,26 @@ impl Postgres {
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &application_name).await?;
         if mode == SourceMode::Wal && action == SessionAction::Poll {
-            // This session will end by creating a slot, so fail now if the role cannot use replication.
+            // This session will end by creating a slot, so fail now if the role cannot use
+            // replication.
             check_replication_login(self.settings.clone()).await?;
         }
 
         // This session has no replication connection.
         let walsender = None;
-        // A row that this session reads may already be parked, so the takeover compares each table with its parked events. `uncompared`
-        // has the outcome: `failures` lists the tables that could not be compared, and `kept_copies` recognizes the rows that stay parked.
-        // `session_start` is what the core must know before its first event, such as which parked events it must not retry yet.
+        // A row that this session reads may already be parked, so the takeover compares each table
+        // with its parked events. `uncompared` has the outcome: `failures` lists the tables
+        // that could not be compared, and `kept_copies` recognizes the rows that stay parked.
+        // `session_start` is what the core must know before its first event, such as which parked
+        // events it must not retry yet.
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
             self.take_over_state(context, &session, action, walsender).await?;
         if action == SessionAction::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
         }
         let (start, repeated_from) = start_positions(&session, &owner, action).await?;
-        // `storage` tells the core whether it can park and what is parked already. `store` runs the core's store jobs.
+        // `storage` tells the core whether it can park and what is parked already. `store` runs the
+        // core's store jobs.
         let (storage, store, resender) = self
             .open_store(
                 config,
@@ -63,7 +68,8 @@ impl Postgres {
             )
             .await?;
 
-        // If a slot is streamed afterwards, it may repeat these events. The poller records their hashes to recognize them.
+        // If a slot is streamed afterwards, it may repeat these events. The poller records their
+        // hashes to recognize them.
         let is_followed_by_stream = mode == SourceMode::Wal || action == SessionAction::Backfill;
         let overlap = is_followed_by_stream.then(|| Arc::clone(&self.overlap.digests));
         let polling = PollingSetup {
@@ -71,7 +77,8 @@ impl Postgres {
             application_name,
             source: config.source.clone(),
             overlap,
-            // The poller omits these tables and rows, or it could send an event that is also sent from `pgoutbox.parked`.
+            // The poller omits these tables and rows, or it could send an event that is also sent
+            // from `pgoutbox.parked`.
             uncompared: uncompared.failures.clone(),
             parked_digests: std::mem::take(&mut uncompared.kept_copies),
         };
@@ -91,11 +98,12 @@ impl Postgres {
 
 /// Returns two values:
 ///
-/// 1. The position from which the session numbers its events. Rows that are read from a table have no LSN, but parked events are ordered by
-///    position. The session therefore invents positions. They must sort after the events that are already parked and, in a backfill,
-///    before everything that the slot will stream afterwards, including the parked events that it streams again.
-/// 2. The LSN from which the slot will stream already parked events again. For `SessionAction::Poll`, no slot repeats anything, so this is
-///    the highest possible LSN.
+/// 1. The position from which the session numbers its events. Rows that are read from a table have
+///    no LSN, but parked events are ordered by position. The session therefore invents positions.
+///    They must sort after the events that are already parked and, in a backfill, before everything
+///    that the slot will stream afterwards, including the parked events that it streams again.
+/// 2. The LSN from which the slot will stream already parked events again. For
+///    `SessionAction::Poll`, no slot repeats anything, so this is the highest possible LSN.
 async fn start_positions(
     session: &SqlSession,
     owner: &StateOwner,
@@ -110,8 +118,9 @@ async fn start_positions(
         return Ok((start.into(), max_lsn));
     }
 
-    // In a backfill, `position` is where the slot resumes. The backfill's events all get the LSN one byte before it, and consecutive
-    // ordinals. If an earlier backfill has parked events at that LSN, `backfill_start` continues after their ordinals.
+    // In a backfill, `position` is where the slot resumes. The backfill's events all get the LSN
+    // one byte before it, and consecutive ordinals. If an earlier backfill has parked events at
+    // that LSN, `backfill_start` continues after their ordinals.
     let just_before_slot = Lsn::new(position.as_u64().saturating_sub(1));
     let last_parked = owner.holder.last_place(session, just_before_slot).await?;
     Ok((backfill_start(position, last_parked), position))
@@ -126,10 +135,12 @@ async fn check_replication_login(settings: Settings) -> Result<(), Failure> {
     tokio::task::spawn_blocking(connect).await.map_err(join_failure)?
 }
 
-/// Drops the relay's slot if it is obsolete, and updates the two flags that the stored state keeps about it:
+/// Drops the relay's slot if it is obsolete, and updates the two flags that the stored state keeps
+/// about it:
 ///
-/// - `owns_slot` says that a slot with the relay's name belongs to the relay. In table mode, such a slot is left over from WAL mode, and is
-///   dropped. In WAL mode, the flag is set here for the slot that the session will create.
+/// - `owns_slot` says that a slot with the relay's name belongs to the relay. In table mode, such a
+///   slot is left over from WAL mode, and is dropped. In WAL mode, the flag is set here for the
+///   slot that the session will create.
 /// - `discards_slot` says that the slot must be dropped even if it is not lost. It is cleared here.
 async fn dispose_of_slot(
     session: &SqlSession,
@@ -142,13 +153,14 @@ async fn dispose_of_slot(
         SourceMode::Wal => checkpoint.discards_slot || slot.is_lost(),
         SourceMode::Table => checkpoint.owns_slot,
     };
-    // A slot of this name may also belong to another database or output plugin. It is then not local, and is left alone.
+    // A slot of this name may also belong to another database or output plugin. It is then not
+    // local, and is left alone.
     if slot::describe(session, name)
         .await?
         .is_some_and(|slot| slot.is_local_pgoutput() && is_obsolete(&slot))
     {
-        // The drop is conditional on this session still owning the state, so that a process that was suspended here cannot
-        // drop its successor's slot.
+        // The drop is conditional on this session still owning the state, so that a process that
+        // was suspended here cannot drop its successor's slot.
         match slot::drop_slot(session, name, &owner.holder.lock_epoch_sql()).await {
             Ok(()) => {
                 info!(slot = name, "dropped the replication slot; reading events from the tables");

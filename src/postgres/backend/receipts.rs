@@ -1,7 +1,9 @@
-//! Manages receipts across the backend's sessions. It stores those that a failed session left behind, decides whether the
-//! next session writes receipts, and records in the stored state which rows need one.
+//! Manages receipts across the backend's sessions. It stores those that a failed session left
+//! behind, decides whether the next session writes receipts, and records in the stored state which
+//! rows need one.
 //!
-//! In that state, `registry.receipts` is the period in which the relay has stored receipts, or `None` while no row needs one.
+//! In that state, `registry.receipts` is the period in which the relay has stored receipts, or
+//! `None` while no row needs one.
 
 use tracing::{info, warn};
 
@@ -17,9 +19,11 @@ use crate::relay::receipt::ReceiptBatch;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionReceipts {
-    /// The receipts of events that a failed session had settled, but whose receipts it had not stored.
+    /// The receipts of events that a failed session had settled, but whose receipts it had not
+    /// stored.
     pub(super) unrecorded: Vec<ReceiptBatch>,
-    /// Tracks the receipts that could not be stored, so that their rows become exempt from the audit.
+    /// Tracks the receipts that could not be stored, so that their rows become exempt from the
+    /// audit.
     pub(super) discarded: DiscardedReceipts,
     /// Since when writing receipts has been failing, if it is.
     failing_since: FailingSince,
@@ -28,8 +32,9 @@ pub(super) struct SessionReceipts {
 }
 
 impl SessionReceipts {
-    /// Stores the receipts that a failed session left behind, or exempts their rows if the insert fails. Call this before the
-    /// next session, which starts after these events and so would never write their receipts.
+    /// Stores the receipts that a failed session left behind, or exempts their rows if the insert
+    /// fails. Call this before the next session, which starts after these events and so would
+    /// never write their receipts.
     pub(super) async fn store_unrecorded(
         &mut self,
         settings: &Settings,
@@ -39,7 +44,8 @@ impl SessionReceipts {
             return Ok(());
         }
         let session = client::connect(settings, "pgoutbox check").await?;
-        // All shards of a set store their receipts under the set's name, so that name identifies the relay in the receipt tables.
+        // All shards of a set store their receipts under the set's name, so that name identifies
+        // the relay in the receipt tables.
         let relay = source.sharding.set_name.as_deref().unwrap_or_default();
         if let Err(failure) = receipts::insert(&session, relay, &self.unrecorded).await {
             warn!(%failure, "cannot store the receipts of the previous session; their rows are exempt from the audit");
@@ -50,8 +56,8 @@ impl SessionReceipts {
         Ok(())
     }
 
-    /// Decides whether the new session writes receipts, and sets or clears the receipt horizon in `view` to match. The caller
-    /// then stores that state.
+    /// Decides whether the new session writes receipts, and sets or clears the receipt horizon in
+    /// `view` to match. The caller then stores that state.
     pub(super) async fn prepare(
         &mut self,
         session: &SqlSession,
@@ -59,22 +65,23 @@ impl SessionReceipts {
         view: &mut RelayView,
     ) -> Result<(), Failure> {
         let RelayView { state, catalog, .. } = view;
-        // Receipts are written if the configuration asks for them, and the receipt tables exist and are writable. Passing no role checks
-        // the privileges of the connected one.
+        // Receipts are written if the configuration asks for them, and the receipt tables exist and
+        // are writable. Passing no role checks the privileges of the connected one.
         let role = None;
         self.is_enabled = schema::is_wanted(source)
             && match ReceiptAccess::read(session, role).await? {
                 ReceiptAccess::Ready => true,
                 ReceiptAccess::Missing => false,
-                // If receipts were in use before the privilege was revoked, they stay enabled, and their writes fail. Disabling them
-                // would clear the receipt horizon, and the audit would no longer check the rows that were processed so far.
+                // If receipts were in use before the privilege was revoked, they stay enabled, and
+                // their writes fail. Disabling them would clear the receipt
+                // horizon, and the audit would no longer check the rows that were processed so far.
                 ReceiptAccess::Denied | ReceiptAccess::ReadOnly => {
                     state.registry.receipts.is_some()
                 }
             };
 
-        // With an origin filter, the slot omits rows that were replicated from elsewhere. The audit cannot tell these from
-        // missed rows, so no row is then required to have a receipt.
+        // With an origin filter, the slot omits rows that were replicated from elsewhere. The audit
+        // cannot tell these from missed rows, so no row is then required to have a receipt.
         let is_audited = self.is_enabled && source.origin == Origin::Any;
         if !is_audited {
             state.expect_no_receipts();
@@ -82,14 +89,16 @@ impl SessionReceipts {
         }
 
         let old_horizon = state.registry.receipts.map(|period| period.horizon);
-        // A new timeline reveals a failover, after which the slot may have passed events whose receipts were lost.
+        // A new timeline reveals a failover, after which the slot may have passed events whose
+        // receipts were lost.
         let timeline = match state.checkpoint.source {
             Source::Slot => Some(functions::timeline(session).await?),
             Source::Tables => None,
         };
         let now = receipts::current_receipt_horizon(session).await?;
-        // `now` is a horizon that all rows committed so far precede. It takes effect if rows did not need receipts before. After a
-        // failover, this call also exempts the unprocessed rows from the audit.
+        // `now` is a horizon that all rows committed so far precede. It takes effect if rows did
+        // not need receipts before. After a failover, this call also exempts the
+        // unprocessed rows from the audit.
         state.expect_receipts(now, timeline, catalog);
 
         let new_horizon = state.registry.receipts.map(|period| period.horizon);
@@ -99,7 +108,8 @@ impl SessionReceipts {
         Ok(())
     }
 
-    /// Creates the new session's receipt writer, or returns `None` if it writes none. Call this once the prepared state is stored.
+    /// Creates the new session's receipt writer, or returns `None` if it writes none. Call this
+    /// once the prepared state is stored.
     pub(super) fn writer(
         &self,
         source: &PostgresConfig,
@@ -108,7 +118,8 @@ impl SessionReceipts {
         self.is_enabled.then(|| {
             ReceiptWriter::new(
                 source.clone(),
-                // This is the session's fencing token, which proves that it still owns the stored state.
+                // This is the session's fencing token, which proves that it still owns the stored
+                // state.
                 owner.holder.clone(),
                 self.discarded.clone(),
                 self.failing_since.clone(),

@@ -1,4 +1,6 @@
-//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a preview. A preview only queries the tables and stores no position, so it has nothing to confirm.
+//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or
+//! a preview. A preview only queries the tables and stores no position, so it has nothing to
+//! confirm.
 
 use std::time::Duration;
 
@@ -14,9 +16,10 @@ use crate::relay::source::{Health, Source};
 
 /// The event source of one session.
 ///
-/// A session starts by comparing each table with its parked events, to find those whose rows it is about to read again.
-/// [`UncomparedTables`] lists the tables that the session leaves out because their comparison failed. Once one of those tables is readable
-/// again, the source asks for a new session.
+/// A session starts by comparing each table with its parked events, to find those whose rows it is
+/// about to read again. [`UncomparedTables`] lists the tables that the session leaves out because
+/// their comparison failed. Once one of those tables is readable again, the source asks for a new
+/// session.
 #[derive(Debug)]
 pub enum PostgresSource {
     Wal(Wal, UncomparedTables),
@@ -42,7 +45,8 @@ impl Source for PostgresSource {
         Health { needs_reopen: health.needs_reopen || uncompared.has_recovered(), ..health }
     }
 
-    /// Returns the time from which the core must stop sending, because another instance may have taken over by then.
+    /// Returns the time from which the core must stop sending, because another instance may have
+    /// taken over by then.
     fn owned_until(&self) -> Option<Now> {
         match self {
             Self::Wal(wal, _) => wal.owned_until(),
@@ -54,9 +58,10 @@ impl Source for PostgresSource {
     async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.wait_for_server_shutdown(grace).await,
-            // The poller and the preview leave a server that is shutting down on their own, so this future never completes for them.
-            // A fast shutdown closes their SQL connections. To notice a smart shutdown, they log in again periodically. When the server
-            // refuses that login, the poller ends and the preview disconnects.
+            // The poller and the preview leave a server that is shutting down on their own, so this
+            // future never completes for them. A fast shutdown closes their SQL
+            // connections. To notice a smart shutdown, they log in again periodically. When the
+            // server refuses that login, the poller ends and the preview disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
@@ -102,8 +107,9 @@ impl Source for PostgresSource {
 }
 
 impl PostgresSource {
-    /// Ends the source, ignoring any error, and returns what the next session must know about it. The caller must first drop the
-    /// receiver of the source's batches, so that the source cannot be blocked on sending one.
+    /// Ends the source, ignoring any error, and returns what the next session must know about it.
+    /// The caller must first drop the receiver of the source's batches, so that the source
+    /// cannot be blocked on sending one.
     pub(super) async fn abandon(self) -> EndedSession {
         match self {
             Self::Wal(wal, _) => wal.abandon().await,

@@ -1,7 +1,9 @@
-//! Lets the backend wait as a standby until the slot or the lease is free, or until `reshard` hands over to this shard.
+//! Lets the backend wait as a standby until the slot or the lease is free, or until `reshard` hands
+//! over to this shard.
 //!
-//! A standby repeats one cheap query on one connection. It thus takes over quickly, without loading the server or filling
-//! its log with failed attempts. Each wait has a time limit, and the backend then repeats all preflight checks.
+//! A standby repeats one cheap query on one connection. It thus takes over quickly, without loading
+//! the server or filling its log with failed attempts. Each wait has a time limit, and the backend
+//! then repeats all preflight checks.
 
 use std::time::Duration;
 
@@ -21,10 +23,11 @@ use crate::relay::backend::OpenContext;
 use crate::relay::instances::InstanceChannel;
 use crate::relay::report::state::State;
 
-/// How often a standby checks whether it can take over. No events flow between the holder's exit and the next check.
+/// How often a standby checks whether it can take over. No events flow between the holder's exit
+/// and the next check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A relay sends its walsender a status update at a shorter interval than this. A holder that sends none for this long is presumed dead,
-/// although the server has not noticed yet.
+/// A relay sends its walsender a status update at a shorter interval than this. A holder that sends
+/// none for this long is presumed dead, although the server has not noticed yet.
 const MAX_HOLDER_SILENCE: Duration = Duration::from_secs(15);
 /// How long an instance that yields leaves a free stream to the others.
 const YIELD_DURATION: Duration = Duration::from_secs(30);
@@ -34,8 +37,9 @@ pub const SLOT_ACTIVE: &str = "55006";
 const WAL_SENDER_TIMEOUT_MS_SQL: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
-/// The connection for one wait, and the time at which the wait ends. An open connection would hold up a smart shutdown of the server, so
-/// a wait lasts only for the interval at which the relay renews its other connections.
+/// The connection for one wait, and the time at which the wait ends. An open connection would hold
+/// up a smart shutdown of the server, so a wait lasts only for the interval at which the relay
+/// renews its other connections.
 struct StandbyWait {
     session: SqlSession,
     ends_at: Instant,
@@ -55,7 +59,8 @@ impl StandbyWait {
     }
 }
 
-/// The last known holder of the slot. `unchanged_since` is when this standby first saw the holder's latest status update.
+/// The last known holder of the slot. `unchanged_since` is when this standby first saw the holder's
+/// latest status update.
 #[derive(Debug)]
 struct HolderObservation {
     /// This is `None` if the holder had just released the slot.
@@ -65,19 +70,23 @@ struct HolderObservation {
     last_update_at: Timestamp,
 }
 
-/// Observes the slot's holder, to tell a healthy instance of this relay from a dead one or from another client.
+/// Observes the slot's holder, to tell a healthy instance of this relay from a dead one or from
+/// another client.
 #[derive(Debug, Default)]
 pub struct Standby {
-    /// The PID of this relay's own walsender, if its last failed session ended because that did not
-    /// answer. Such a process can keep the slot, and must not be taken for an active instance.
+    /// The PID of this relay's own walsender, if its last failed session ended because that did
+    /// not answer. Such a process can keep the slot, and must not be taken for an active
+    /// instance.
     pub abandoned_walsender: Option<i32>,
     last_observation: Option<HolderObservation>,
-    /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it has not been read yet.
+    /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it
+    /// has not been read yet.
     wal_sender_timeout: Option<Duration>,
 }
 
 impl Standby {
-    /// Waits until the slot is free or the preflight checks are due again. Meanwhile it keeps the relay's status current.
+    /// Waits until the slot is free or the preflight checks are due again. Meanwhile it keeps the
+    /// relay's status current.
     pub async fn wait_for_slot(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -108,8 +117,9 @@ impl Standby {
 
     /// Records that `holder` has `slot`, and returns the status that the relay `name` should show.
     ///
-    /// That is `Standby` if the holder is a live instance of the same relay, and `Blocked` otherwise. `holder` is `None` if the
-    /// slot was in use, but was released before its holder could be looked up.
+    /// That is `Standby` if the holder is a live instance of the same relay, and `Blocked`
+    /// otherwise. `holder` is `None` if the slot was in use, but was released before its holder
+    /// could be looked up.
     pub fn observe_holder(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
         let holder_text = describe_holder(holder.as_ref());
         let previous = self.last_observation.take();
@@ -125,7 +135,8 @@ impl Standby {
             );
         }
 
-        // The holder's silence lasts as long as its PID and the time of its last status update stay the same.
+        // The holder's silence lasts as long as its PID and the time of its last status update stay
+        // the same.
         let last_update = |holder: &Option<Holder>| {
             holder.as_ref().map(|known| (known.pid, known.reported.clone()))
         };
@@ -142,8 +153,9 @@ impl Standby {
         let Some(holder) = holder else { return State::Blocked { reason: held } };
         let terminate =
             format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
-        // Silence suggests a dead holder only if its updates would show. `reported`, the time of the last update, is `None` unless our role
-        // has `pg_monitor`. A walsender that is busy decoding may not have read the latest updates yet.
+        // Silence suggests a dead holder only if its updates would show. `reported`, the time of
+        // the last update, is `None` unless our role has `pg_monitor`. A walsender that is
+        // busy decoding may not have read the latest updates yet.
         let can_see_updates = holder.reported.is_some() && !holder.is_busy;
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(
@@ -156,7 +168,8 @@ impl Standby {
             )
         } else if unchanged_since.elapsed() > MAX_HOLDER_SILENCE && can_see_updates {
             let silent_since = last_update_at.format_time_of_day();
-            // Both texts end in mid-sentence, because the message below continues with "`wal_sender_timeout`".
+            // Both texts end in mid-sentence, because the message below continues with
+            // "`wal_sender_timeout`".
             let timeout_clause = match self.wal_sender_timeout.unwrap_or_default() {
                 Duration::ZERO => "the server will not disconnect it without a".to_owned(),
                 timeout => {
@@ -242,7 +255,8 @@ pub async fn wait_for_lease(
     Ok(())
 }
 
-/// Waits until `reshard` has handed the outbox over to this shard, or the preflight checks are due again.
+/// Waits until `reshard` has handed the outbox over to this shard, or the preflight checks are due
+/// again.
 pub async fn wait_for_handover(
     context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,

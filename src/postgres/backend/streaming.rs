@@ -1,10 +1,13 @@
-//! Opens a session that streams from the replication slot. The backend does this for `SessionAction::Stream`, and for
-//! `SessionAction::Drain`, which streams what the slot still retains before the relay switches to polling.
+//! Opens a session that streams from the replication slot. The backend does this for
+//! `SessionAction::Stream`, and for `SessionAction::Drain`, which streams what the slot still
+//! retains before the relay switches to polling.
 //!
-//! The slot is acquired first. Only then does the session take over the stored state by raising its epoch. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
-//! the session cannot park events.
+//! The slot is acquired first. Only then does the session take over the stored state by raising its
+//! epoch. With a temporary slot or the oldest state format (`V0`), there is no state to take over,
+//! and the session cannot park events.
 //!
-//! `report` is the result of the preflight. Its `view` has the stored state and the catalog as the preflight read them, if there is a state.
+//! `report` is the result of the preflight. Its `view` has the stored state and the catalog as the
+//! preflight read them, if there is a state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +44,8 @@ use crate::report::finding::Level;
 const SERVER_VERSION_SQL: &str = "SELECT current_setting('server_version_num')::integer";
 
 impl Postgres {
-    /// Starts the WAL reader, its guard and the store's workers. Returns `Opened::Standby` if another process holds the slot.
+    /// Starts the WAL reader, its guard and the store's workers. Returns `Opened::Standby` if
+    /// another process holds the slot.
     pub(super) async fn start_streaming(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -50,11 +54,13 @@ impl Postgres {
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
 
-        // Do not start a session that is certain to fail. `setback` is the last session whose failure was not transient. If it failed at a
-        // row that the server cannot send, and the slot is still before that row, this session would fail there too.
+        // Do not start a session that is certain to fail. `setback` is the last session whose
+        // failure was not transient. If it failed at a row that the server cannot send, and
+        // the slot is still before that row, this session would fail there too.
         //
-        // There is one exception. `pgoutbox recover` can allow the relay to replace its slot after a failure before the LSN
-        // `replace_before`. The session must then run into the failure again, to trigger that replacement.
+        // There is one exception. `pgoutbox recover` can allow the relay to replace its slot after
+        // a failure before the LSN `replace_before`. The session must then run into the
+        // failure again, to trigger that replacement.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -70,7 +76,8 @@ impl Postgres {
             Some(slot) => StateFormat::read(&session, slot).await?,
             None => StateFormat::default(),
         };
-        // After a failed session, the stream continues where that session left off, if that is safe. With `None`, it starts at the slot's position.
+        // After a failed session, the stream continues where that session left off, if that is
+        // safe. With `None`, it starts at the slot's position.
         let resume = self
             .failed_session
             .as_ref()
@@ -82,7 +89,8 @@ impl Postgres {
             _ => None,
         };
         let coverage = report.coverage.as_ref();
-        // A session that stores its progress ends when a table is renamed. It notices a rename by comparing with these names.
+        // A session that stores its progress ends when a table is renamed. It notices a rename by
+        // comparing with these names.
         let mut table_names = HashMap::new();
         if format != StateFormat::V0
             && let Some(view) = &report.view
@@ -93,8 +101,9 @@ impl Postgres {
         }
 
         let mut source = config.source.clone();
-        // Streaming large transactions needs pgoutput protocol 2, and the session may later have to fall back to protocol 1. It reconnects
-        // to do so, and needs a stored epoch to prove that nobody else has used the slot in between. Only a permanent slot with a newer
+        // Streaming large transactions needs pgoutput protocol 2, and the session may later have to
+        // fall back to protocol 1. It reconnects to do so, and needs a stored epoch to
+        // prove that nobody else has used the slot in between. Only a permanent slot with a newer
         // state format than `V0` has an epoch.
         source.streams_large_transactions = source.streams_large_transactions
             && source.slot.is_some()
@@ -152,7 +161,8 @@ impl Postgres {
             Ok(started) => started,
             Err(failure) if failure.error_code() == Some(SLOT_ACTIVE) => {
                 let slot = config.source.slot.as_deref().unwrap_or_default();
-                // `observe_holder` returns the state to show: `Standby` if the slot's holder is a live instance of this relay, or else `Blocked`.
+                // `observe_holder` returns the state to show: `Standby` if the slot's holder is a
+                // live instance of this relay, or else `Blocked`.
                 let holder = slot::describe(&session, slot).await?.and_then(|slot| slot.holder);
                 return Ok(Opened::Standby(self.standby.observe_holder(
                     &config.name,
@@ -161,7 +171,8 @@ impl Postgres {
                 )));
             }
             Err(failure) if action == SessionAction::Drain => {
-                // Polling permits a pooler, whose rejection of the replication login looks like a transient failure.
+                // Polling permits a pooler, whose rejection of the replication login looks like a
+                // transient failure.
                 let finding = Box::pin(login::check_for_drain(config, &self.settings)).await;
                 if finding.severity == Level::Error && finding.class != FailureClass::Transient {
                     return Err(finding.to_failure());
@@ -192,10 +203,12 @@ impl Postgres {
             )
             .await?;
         }
-        // `wal.start` is the position that the reader has requested, which can be ahead of the slot's when a failed session is resumed.
+        // `wal.start` is the position that the reader has requested, which can be ahead of the
+        // slot's when a failed session is resumed.
         let confirmed = Position::from(confirmed).max(wal.start);
 
-        // `uncompared` has the tables that the session leaves out, because it could not find out which of their rows are already parked.
+        // `uncompared` has the tables that the session leaves out, because it could not find out
+        // which of their rows are already parked.
         let has_state = config.source.slot.is_some() && format != StateFormat::V0;
         let (owned_state, uncompared, session_start) = if has_state {
             let (takeover, overlap) =
@@ -203,7 +216,8 @@ impl Postgres {
             let Takeover { owner, catalog, uncompared, start } = takeover;
             (Some((owner, catalog, overlap)), uncompared, start)
         } else {
-            // Without stored state, no table is left out, and `session_start` has no facts about earlier sessions to pass to the core.
+            // Without stored state, no table is left out, and `session_start` has no facts about
+            // earlier sessions to pass to the core.
             (None, Default::default(), Default::default())
         };
         if let Some((_, catalog, _)) = &owned_state {
@@ -216,9 +230,11 @@ impl Postgres {
             }
         }
 
-        // `owner` writes the stored state. Its `holder` has this session's epoch, which lets other writers detect a takeover.
+        // `owner` writes the stored state. Its `holder` has this session's epoch, which lets other
+        // writers detect a takeover.
         let epoch_holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
-        // `storage` tells the core whether it can park events, and `store` is the worker that runs its jobs.
+        // `storage` tells the core whether it can park events, and `store` is the worker that runs
+        // its jobs.
         let (storage, store, resender) = match &owned_state {
             Some((owner, ..)) => {
                 self.open_store(
@@ -241,7 +257,8 @@ impl Postgres {
             ),
         };
 
-        // Start the guard and, if a status column is configured, the task that marks the processed rows.
+        // Start the guard and, if a status column is configured, the task that marks the processed
+        // rows.
         wal.start_guard(session, owned_state);
         if let Some(epoch_holder) = epoch_holder
             && let Some(marker) = RowMarker::new(&self.settings, config, epoch_holder)
@@ -260,7 +277,8 @@ impl Postgres {
         })))
     }
 
-    /// Takes over the stored state for a stream that begins at `start`. Also returns the events of the overlap that a backfill has already settled.
+    /// Takes over the stored state for a stream that begins at `start`. Also returns the events of
+    /// the overlap that a backfill has already settled.
     async fn take_over_for_stream(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -272,18 +290,21 @@ impl Postgres {
         let mut takeover =
             self.take_over_state(context, session, action, Some(wal.server())).await?;
         let Checkpoint { position, overlap_until, .. } = takeover.owner.state().checkpoint;
-        // `start` was read before the slot was acquired, perhaps from the previous primary. It cannot be trusted if it is ahead of both the
-        // stored position and the position that the reader has requested.
+        // `start` was read before the slot was acquired, perhaps from the previous primary. It
+        // cannot be trusted if it is ahead of both the stored position and the position
+        // that the reader has requested.
         if start.lsn() > position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));
         }
 
-        // The digests are hashes of the events that this process has read from the tables. The slot can repeat them up to `overlap_until`.
+        // The digests are hashes of the events that this process has read from the tables. The slot
+        // can repeat them up to `overlap_until`.
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
-            // The backfill may also have parked events, so those in the parking table are added to the overlap. `repeated_keys` collects
-            // the keys whose duplicates the core must send anyway, because omitting them could leave an older event as the key's last.
+            // The backfill may also have parked events, so those in the parking table are added to
+            // the overlap. `repeated_keys` collects the keys whose duplicates the core
+            // must send anyway, because omitting them could leave an older event as the key's last.
             let source = &context.config.source;
             let before = position.max(start.lsn());
             let add_to_overlap =
@@ -297,8 +318,9 @@ impl Postgres {
         Ok((takeover, overlap))
     }
 
-    /// Warns, once, if a failover has lost transactions whose events the failed session had read. Only this instance knows how
-    /// far it had read, so it must check even if it becomes a standby. `known_primary` is the current primary, if known.
+    /// Warns, once, if a failover has lost transactions whose events the failed session had read.
+    /// Only this instance knows how far it had read, so it must check even if it becomes a
+    /// standby. `known_primary` is the current primary, if known.
     pub(super) async fn warn_of_failover_loss(
         &mut self,
         known_primary: Option<Identity>,
@@ -326,7 +348,8 @@ impl Postgres {
     }
 }
 
-/// Creates the relay's row in `pgoutbox.relay` if the slot has none, and stores the server's timeline if it has changed.
+/// Creates the relay's row in `pgoutbox.relay` if the slot has none, and stores the server's
+/// timeline if it has changed.
 async fn record_slot_and_timeline(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -337,7 +360,8 @@ async fn record_slot_and_timeline(
 ) -> Result<(), Failure> {
     match report.view.as_ref().map(|view| &view.stored) {
         None => {
-            // The state may be missing because `reshard` has retired this shard since the preflight checks. It must not be recreated then.
+            // The state may be missing because `reshard` has retired this shard since the preflight
+            // checks. It must not be recreated then.
             shards::verify_member(session, source).await?;
             let is_own_slot = report.is_own_slot();
             if !is_own_slot {
@@ -346,16 +370,17 @@ async fn record_slot_and_timeline(
             store::create_relay(session, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
-        // The timeline differs without a promotion: none was stored yet (0), or the server has a new system identifier, as after an
-        // upgrade.
+        // The timeline differs without a promotion: none was stored yet (0), or the server has a
+        // new system identifier, as after an upgrade.
         Some(stored) if stored.row.timeline == 0 || stored.has_new_system_identifier() => {}
         Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }
     store::set_timeline(session, slot, timeline).await
 }
 
-/// Returns the snapshot up to which the slot is drained, and at which polling takes over. Fails if the slot has undelivered
-/// logical messages, because a relay with `mode: table` cannot be configured to deliver them.
+/// Returns the snapshot up to which the slot is drained, and at which polling takes over. Fails if
+/// the slot has undelivered logical messages, because a relay with `mode: table` cannot be
+/// configured to deliver them.
 async fn drain_until(
     session: &SqlSession,
     config: &Config<PostgresConfig>,

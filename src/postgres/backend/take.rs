@@ -1,4 +1,5 @@
-//! Takes over the relay's stored state at the start of a streaming or polling session, and prepares its parked events.
+//! Takes over the relay's stored state at the start of a streaming or polling session, and prepares
+//! its parked events.
 //!
 //! The takeover raises the epoch. A session that reads the tables
 //! does not hold the slot, so it also takes the lease, which keeps other instances waiting.
@@ -32,7 +33,8 @@ use crate::relay::report::journal::Tone;
 use crate::relay::report::state::State;
 use crate::relay::store::SessionStart;
 
-/// The end of the overlap while the tables are still being read. The next streaming session replaces it with the end of the WAL.
+/// The end of the overlap while the tables are still being read. The next streaming session
+/// replaces it with the end of the WAL.
 const OPEN_ENDED_OVERLAP: Lsn = Lsn::new(u64::MAX);
 
 /// From this many parked events on, reading them delays a session noticeably.
@@ -41,7 +43,8 @@ const MANY_PARKED_EVENTS: u64 = 1000;
 /// The events that consecutive sessions of this process have read from the tables.
 #[derive(Debug, Default)]
 pub(super) struct Overlap {
-    /// The epoch of this process's last session, and the run of the server (from start to shutdown) that it used.
+    /// The epoch of this process's last session, and the run of the server (from start to
+    /// shutdown) that it used.
     last_session: Option<(i64, ServerRun)>,
     /// A hash of each event, by which a stream recognizes it.
     pub(super) digests: Arc<Mutex<VecDeque<u64>>>,
@@ -49,27 +52,31 @@ pub(super) struct Overlap {
 
 /// What a session has once it owns the stored state.
 pub(super) struct Takeover {
-    /// The handle through which the session writes the state. Its `holder` has the session's epoch, and gives access to the parked events.
+    /// The handle through which the session writes the state. Its `holder` has the session's
+    /// epoch, and gives access to the parked events.
     pub(super) owner: StateOwner,
     pub(super) catalog: Catalog,
-    /// The tables that the session must leave out, because it could not find out which of their rows are already parked.
+    /// The tables that the session must leave out, because it could not find out which of their
+    /// rows are already parked.
     pub(super) uncompared: UncomparedTables,
-    /// What the core must know before its first event, such as the tables whose parked events it must not retry.
+    /// What the core must know before its first event, such as the tables whose parked events it
+    /// must not retry.
     pub(super) start: SessionStart,
 }
 
-/// Decides whether the next session streams, drains, backfills or polls. This may adjust the state in `view`, but stores nothing.
+/// Decides whether the next session streams, drains, backfills or polls. This may adjust the state
+/// in `view`, but stores nothing.
 pub(super) fn plan_next_session(source: &PostgresConfig, view: &mut RelayView) -> SessionAction {
     let has_usable_slot = view.has_usable_slot();
     next_session(source, &mut view.state, &view.catalog, has_usable_slot)
 }
 
 impl Postgres {
-    /// Makes this session the owner of the stored state. Fails with a transient error if another process is active, or if
-    /// `action` is no longer the right one.
+    /// Makes this session the owner of the stored state. Fails with a transient error if another
+    /// process is active, or if `action` is no longer the right one.
     ///
-    /// `walsender` is `None` for a session that reads the tables. Otherwise it must already have acquired the slot, because
-    /// until then the slot could be replaced.
+    /// `walsender` is `None` for a session that reads the tables. Otherwise it must already have
+    /// acquired the slot, because until then the slot could be replaced.
     pub(super) async fn take_over_state(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -81,12 +88,14 @@ impl Postgres {
         let slot = source.slot.as_deref().unwrap_or_default();
         let transaction = StateTransaction::begin(session, slot).await?;
 
-        // The preflight checks ran without a lock, so their conditions are checked again within the transaction. Any change gives this one
-        // transient failure. The preflight checks of the next attempt then report the precise cause, such as a reshard.
+        // The preflight checks ran without a lock, so their conditions are checked again within the
+        // transaction. Any change gives this one transient failure. The preflight checks of
+        // the next attempt then report the precise cause, such as a reshard.
         let state_changed =
             || Failure::transient("the relay state changed while the session started");
-        // The transaction locks the relay's state row, which an active instance needs to write. The lease is therefore checked before the
-        // slower reads, so that the lock is released quickly if another instance is active.
+        // The transaction locks the relay's state row, which an active instance needs to write. The
+        // lease is therefore checked before the slower reads, so that the lock is released
+        // quickly if another instance is active.
         if lease::other_holder(session, slot).await?.is_some() {
             return Err(state_changed());
         }
@@ -105,7 +114,8 @@ impl Postgres {
         // A trial that only prints its events must not advance the position of another relay.
         deployment::check_trial_may_use_state(session, context.config, &view.stored).await?;
 
-        // Update the state in memory. Its *deployment* describes the relay that uses it: whether that is a trial, and which sinks it has.
+        // Update the state in memory. Its *deployment* describes the relay that uses it: whether
+        // that is a trial, and which sinks it has.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
@@ -116,7 +126,8 @@ impl Postgres {
             }
             Some(_) => checkpoint.overlap_until,
         };
-        // Decide whether this session writes receipts, and set or clear the receipt horizon to match.
+        // Decide whether this session writes receipts, and set or clear the receipt horizon to
+        // match.
         self.receipts.prepare(session, source, &mut view).await?;
         log_state_changes(context, &view);
         if let Some(stored) = view.stored.current_state() {
@@ -131,7 +142,8 @@ impl Postgres {
             view.state,
             &view.catalog,
             lease,
-            // These are the receipts that could not be stored, whose rows must become exempt from the audit.
+            // These are the receipts that could not be stored, whose rows must become exempt from
+            // the audit.
             self.receipts.discarded.clone(),
         )
         .await?;
@@ -142,11 +154,13 @@ impl Postgres {
                 leased_at,
             );
         }
-        // The store calls PostgreSQL's WAL functions only in a streaming session, because polling must work on servers that lack them.
+        // The store calls PostgreSQL's WAL functions only in a streaming session, because polling
+        // must work on servers that lack them.
         owner.holder.is_streaming = action == SessionAction::Stream;
 
-        // The overlap's digests stay valid only if no other session and no server restart came in between. Each takeover adds 1 to the
-        // epoch, and `server_run` changes whenever PostgreSQL restarts.
+        // The overlap's digests stay valid only if no other session and no server restart came in
+        // between. Each takeover adds 1 to the epoch, and `server_run` changes whenever
+        // PostgreSQL restarts.
         let epoch = owner.holder.epoch;
         let server_run = &owner.holder.server_run;
         let last_session = self.overlap.last_session.replace((epoch, server_run.clone()));
@@ -156,7 +170,8 @@ impl Postgres {
             self.overlap.digests = Arc::default();
         }
 
-        // Apply the current routes to the parked events, and remove those whose rows will be read from the tables again.
+        // Apply the current routes to the parked events, and remove those whose rows will be read
+        // from the tables again.
         let config = context.config;
         let catalog = view.catalog;
         announce_loading(context, session, slot).await?;
@@ -179,8 +194,9 @@ impl Postgres {
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
-        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks include the count in their
-        // deduplication IDs, so that receivers do not discard those events as duplicates.
+        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks
+        // include the count in their deduplication IDs, so that receivers do not discard
+        // those events as duplicates.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
                 let (schema, table) = schema_and_table(&entry.name);
@@ -193,9 +209,10 @@ impl Postgres {
 
 /// Records in the stored state which tables have parked events that the backfill will overtake.
 ///
-/// The backfilled rows are delivered before any event that was parked at or after the checkpoint's position, even if that event is
-/// older. Consumers then receive an outdated event of that key last, until the slot streams the key's newer events again. If the slot is
-/// lost before that, this record makes the relay repeat the backfill.
+/// The backfilled rows are delivered before any event that was parked at or after the checkpoint's
+/// position, even if that event is older. Consumers then receive an outdated event of that key
+/// last, until the slot streams the key's newer events again. If the slot is lost before that, this
+/// record makes the relay repeat the backfill.
 async fn note_overtaken_events(
     session: &SqlSession,
     owner: &mut StateOwner,
@@ -214,15 +231,17 @@ async fn note_overtaken_events(
     update.await
 }
 
-/// Reports the status `starting` if the session must first read many parked events. The relay would otherwise keep its previous
-/// status meanwhile, and call itself a standby although it holds the slot.
+/// Reports the status `starting` if the session must first read many parked events. The relay would
+/// otherwise keep its previous status meanwhile, and call itself a standby although it holds the
+/// slot.
 async fn announce_loading(
     context: OpenContext<'_, PostgresConfig>,
     session: &SqlSession,
     slot: &str,
 ) -> Result<(), Failure> {
     let events = parked::totals(session, slot).await?.events;
-    // After a recurring failure, the status is `halted`. It must stay so until a session gets past that failure.
+    // After a recurring failure, the status is `halted`. It must stay so until a session gets past
+    // that failure.
     if events >= MANY_PARKED_EVENTS && !context.has_recurring_failure {
         let reason = format!("reading {events} parked events; delivery then starts automatically");
         info!("{reason}");
@@ -240,9 +259,10 @@ async fn is_slot_available(
     let Some(slot) = &view.slot else { return Ok(false) };
     Ok(match (&slot.holder, walsender) {
         (Some(holder), _) => walsender.is_some_and(|it| it.walsender_pid == holder.pid),
-        // Our walsender may already have failed and released the slot. The session must still start, in order to read the events that were
-        // sent before the error. With no holder PID to compare, check directly that the SQL session and the walsender are on the same
-        // server.
+        // Our walsender may already have failed and released the slot. The session must still
+        // start, in order to read the events that were sent before the error. With no
+        // holder PID to compare, check directly that the SQL session and the walsender are on the
+        // same server.
         (None, Some(server)) => {
             server.system_identifier == view.stored.server_identifier
                 && server.timeline == functions::timeline(session).await?
@@ -251,7 +271,8 @@ async fn is_slot_available(
     })
 }
 
-/// Logs what has happened since the state was stored: a server upgrade, a lost slot or a replaced slot.
+/// Logs what has happened since the state was stored: a server upgrade, a lost slot or a replaced
+/// slot.
 fn log_state_changes(
     context: OpenContext<'_, PostgresConfig>,
     RelayView { stored, state, .. }: &RelayView,
@@ -266,7 +287,8 @@ fn log_state_changes(
             "the slot is lost, so polling starts with a backfill; deleted rows and logical messages cannot be recovered"
         );
     }
-    // `replaced_at` is when the relay found its slot invalidated, recreated or advanced. A time that is already stored was logged before.
+    // `replaced_at` is when the relay found its slot invalidated, recreated or advanced. A time
+    // that is already stored was logged before.
     let stored_replaced_at =
         stored.current_state().and_then(|previous| previous.checkpoint.replaced_at);
     let is_newly_replaced = stored_replaced_at != state.checkpoint.replaced_at;

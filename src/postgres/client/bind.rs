@@ -1,6 +1,7 @@
 //! Infers the PostgreSQL types of query parameters from their Rust values.
 //!
-//! `SqlSession` sends unnamed statements in one round trip, so it must declare the types instead of asking the server.
+//! `SqlSession` sends unnamed statements in one round trip, so it must declare the types instead of
+//! asking the server.
 
 use bytes::BytesMut;
 use tokio_postgres::types::{ToSql, Type};
@@ -9,7 +10,8 @@ use tokio_postgres::types::{ToSql, Type};
 const TYPES: [Type; 7] =
     [Type::TEXT, Type::INT8, Type::INT4, Type::BOOL, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::OID];
 
-/// Pairs each parameter with the first of [`TYPES`] that it can be encoded as, or else with `UNKNOWN`.
+/// Pairs each parameter with the first of [`TYPES`] that it can be encoded as, or else with
+/// `UNKNOWN`.
 pub(super) fn with_inferred_types<'a>(
     parameters: &[&'a (dyn ToSql + Sync)],
 ) -> Vec<(&'a (dyn ToSql + Sync), Type)> {

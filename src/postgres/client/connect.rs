@@ -17,16 +17,18 @@ use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
-/// During the search for the primary, how long a server may take before the next one is tried in parallel.
+/// During the search for the primary, how long a server may take before the next one is tried in
+/// parallel.
 const PARALLEL_ATTEMPT_DELAY: Duration = Duration::from_secs(3);
 
-/// Connects and logs in to the first suitable server. Each server gets `settings.connect_timeout`. A failure names the
-/// server, but never the password.
+/// Connects and logs in to the first suitable server. Each server gets `settings.connect_timeout`.
+/// A failure names the server, but never the password.
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let with_password = &password::with_current_password(settings).await?;
     let mut servers = Servers::new(with_password);
     let mut attempts = FuturesUnordered::new();
-    // A failure that ends the search, such as a wrong password. It is held back while another attempt may still succeed.
+    // A failure that ends the search, such as a wrong password. It is held back while another
+    // attempt may still succeed.
     let mut fatal_failure: Option<Failure> = None;
     loop {
         if attempts.is_empty()
@@ -34,7 +36,8 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
         {
             return Err(failure);
         }
-        // Start an attempt on the next server. If all servers have been tried and some attempts are still running, only wait for those.
+        // Start an attempt on the next server. If all servers have been tried and some attempts are
+        // still running, only wait for those.
         if attempts.is_empty() || servers.has_next() {
             let server = servers.try_next()?;
             attempts.push(async move { (connect_to(&server, application_name).await, server) });
@@ -60,8 +63,8 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
     }
 }
 
-/// Logs in once to find the current primary. If that is a different server now, the login closes all SQL sessions that these
-/// settings have opened on the previous one.
+/// Logs in once to find the current primary. If that is a different server now, the login closes
+/// all SQL sessions that these settings have opened on the previous one.
 pub(super) fn find_primary(settings: &Settings) -> BoxFuture<'_, ()> {
     Box::pin(async { drop(connect(settings, "pgoutbox probe").await) })
 }
@@ -79,7 +82,8 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
 
         let parameters = Parameters::detect(&session, &doing).await.map_err(explain_pooler)?;
         if settings.may_be_pooled {
-            // A pooler does not preserve session parameters, so each transaction begins by setting them.
+            // A pooler does not preserve session parameters, so each transaction begins by setting
+            // them.
             return Ok(session.with_preamble(parameters.transaction_sql()));
         }
         let setup_sql = format!("{REQUIRE_DIRECT_SQL}; {}", parameters.session_sql());

@@ -1,10 +1,12 @@
 //! Parses a connection string into libpq's keys and values, from which `Settings` is built.
 //!
-//! It reads libpq's URL and `key=value` forms (PostgreSQL manual, "Connection Strings"), and translates those of JDBC,
-//! Npgsql, SQLAlchemy and Prisma. An error never quotes anything that could be part of a password, because a password with
-//! an unescaped `/`, `@` or space ends up in other parts of the string.
+//! It reads libpq's URL and `key=value` forms (PostgreSQL manual, "Connection Strings"), and
+//! translates those of JDBC, Npgsql, SQLAlchemy and Prisma. An error never quotes anything that
+//! could be part of a password, because a password with an unescaped `/`, `@` or space ends up in
+//! other parts of the string.
 //!
-//! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. The others are named after their drivers.
+//! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. The others are
+//! named after their drivers.
 
 mod keywords;
 mod prisma;
@@ -23,7 +25,8 @@ use crate::config::PercentError;
 /// with the same key, and so has the *effective* value.
 pub(super) type Pairs = Vec<(String, String)>;
 
-/// Why a connection string is invalid. The message never contains a part of the string that may be secret.
+/// Why a connection string is invalid. The message never contains a part of the string that may be
+/// secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ConninfoError {
     #[error(transparent)]
@@ -82,21 +85,24 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     }
 }
 
-/// Returns the first key that libpq does not know, for use in an error message. Returns `None` if all keys are known, or if the unknown one
-/// may really be the rest of a password that contains an unescaped separator.
+/// Returns the first key that libpq does not know, for use in an error message. Returns `None` if
+/// all keys are known, or if the unknown one may really be the rest of a password that contains an
+/// unescaped separator.
 pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
     let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
-    // A URL without a user or a database may lack its `@host`. `postgres://relay:12?ab=c` parses as the host `relay`, the port 12 and the
-    // unknown key `ab`, but may mean the user `relay` with the password `12?ab=c`.
+    // A URL without a user or a database may lack its `@host`. `postgres://relay:12?ab=c` parses as
+    // the host `relay`, the port 12 and the unknown key `ab`, but may mean the user `relay`
+    // with the password `12?ab=c`.
     let has_user_or_database =
         ["user", "dbname"].iter().any(|key| effective_value(pairs, key).is_some());
     (has_user_or_database && !follows_secret && looks_like_parameter_name(key)).then_some(key)
 }
 
-/// Returns whether `pairs` are meant for libpq: they name a host, use only libpq's keys, and have no semicolon in the host or the port.
-/// The last rule excludes a .NET string such as `host=db; port=5432`, which libpq's syntax would read as the host `db;`.
+/// Returns whether `pairs` are meant for libpq: they name a host, use only libpq's keys, and have
+/// no semicolon in the host or the port. The last rule excludes a .NET string such as `host=db;
+/// port=5432`, which libpq's syntax would read as the host `db;`.
 fn is_libpq(pairs: &Pairs) -> bool {
     let is_valid = |(key, value): &(String, String)| {
         is_libpq_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))

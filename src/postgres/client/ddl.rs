@@ -1,7 +1,7 @@
 //! Runs DDL that needs a lock on one of the application's tables.
 //!
-//! The application's writers queue behind a statement that waits for such a lock. Each attempt therefore waits only briefly,
-//! and is retried with backoff.
+//! The application's writers queue behind a statement that waits for such a lock. Each attempt
+//! therefore waits only briefly, and is retried with backoff.
 
 use std::time::Duration;
 
@@ -29,8 +29,9 @@ impl SqlSession {
         self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
     }
 
-    /// Runs `sql` like [`ddl`](Self::ddl), but with the timeouts in `limits` instead of those that it would inherit from the SQL session.
-    /// The lock timeout is always `LOCK_TIMEOUT`, whatever `limits` says.
+    /// Runs `sql` like [`ddl`](Self::ddl), but with the timeouts in `limits` instead of those that
+    /// it would inherit from the SQL session. The lock timeout is always `LOCK_TIMEOUT`,
+    /// whatever `limits` says.
     pub async fn ddl_with_limits(
         &self,
         doing: &str,

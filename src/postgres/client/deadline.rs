@@ -1,7 +1,7 @@
 //! Computes how long an `SqlSession` waits for the server's response.
 //!
-//! `statement_timeout` cannot end a query on a frozen server, so the client needs a deadline of its own. That deadline is
-//! always longer than any `statement_timeout` that may be in effect.
+//! `statement_timeout` cannot end a query on a frozen server, so the client needs a deadline of its
+//! own. That deadline is always longer than any `statement_timeout` that may be in effect.
 
 use std::time::Duration;
 
@@ -83,7 +83,8 @@ mod tests {
         assert_eq!(wait_seconds(timeout(5).followed_by(timeout(600))), 600);
         assert_eq!(wait_seconds(timeout(5)), 30);
 
-        // A timeout of the session is inherited from then on, and that of a transaction until it ends.
+        // A timeout of the session is inherited from then on, and that of a transaction until it
+        // ends.
         deadline.on_set_for_session(timeout(90));
         assert_eq!(wait_seconds(Limits::INHERITED), 90);
         deadline.on_set_for_transaction(timeout(3600));

@@ -1,5 +1,6 @@
-//! Fills in the parameters that a connection string omits, as libpq does. They come from the environment, a service file and
-//! `~/.postgresql` (PostgreSQL manual, "Environment Variables" and "The Connection Service File").
+//! Fills in the parameters that a connection string omits, as libpq does. They come from the
+//! environment, a service file and `~/.postgresql` (PostgreSQL manual, "Environment Variables" and
+//! "The Connection Service File").
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,8 +8,9 @@ use std::{fs, io};
 use super::conninfo::Pairs;
 use crate::primitives::failure::Failure;
 
-/// Maps libpq's environment variables to their keys. Besides those that the relay supports, it lists those that affect
-/// security or the choice of server, because they must not be ignored without a warning.
+/// Maps libpq's environment variables to their keys. Besides those that the relay supports, it
+/// lists those that affect security or the choice of server, because they must not be ignored
+/// without a warning.
 const VARIABLES: [(&str, &str); 29] = [
     ("PGHOST", "host"),
     ("PGPORT", "port"),
@@ -41,10 +43,11 @@ const VARIABLES: [(&str, &str); 29] = [
     ("PGHOSTADDR", "hostaddr"),
 ];
 
-/// Adds the defaults to `explicit`, the pairs of a connection string. `environment` looks up a variable.
+/// Adds the defaults to `explicit`, the pairs of a connection string. `environment` looks up a
+/// variable.
 ///
-/// A later pair overrides an earlier one, so the result has the environment first, then the service, and then `explicit`.
-/// Default TLS files follow for the keys that are still unset.
+/// A later pair overrides an earlier one, so the result has the environment first, then the
+/// service, and then `explicit`. Default TLS files follow for the keys that are still unset.
 pub(super) fn with_defaults(
     explicit: Pairs,
     environment: &dyn Fn(&str) -> Option<String>,
@@ -86,7 +89,8 @@ pub(super) fn variable_for_key(key: &str) -> Option<&'static str> {
     VARIABLES.iter().find(|(_, it)| *it == key).map(|(name, _)| *name)
 }
 
-/// Returns a pair for each default TLS file in `~/.postgresql` that exists, unless `pairs` already sets its key.
+/// Returns a pair for each default TLS file in `~/.postgresql` that exists, unless `pairs` already
+/// sets its key.
 fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
     let configured = |key: &str| {
         let pair = pairs.iter().rfind(|(known, _)| known == key);
@@ -106,8 +110,8 @@ fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
     ) {
         files.extend([certificate, key]);
     }
-    // The default revocation list applies only together with a CA file, and only if no directory of lists is configured.
-    // `sslrootcert=system` selects the system's CAs, and so names no file.
+    // The default revocation list applies only together with a CA file, and only if no directory of
+    // lists is configured. `sslrootcert=system` selects the system's CAs, and so names no file.
     if let Some(root) =
         configured_or_default("sslrootcert", "root.crt").filter(|(_, path)| path != "system")
     {
@@ -122,7 +126,8 @@ fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
     files
 }
 
-/// Reads the service `name` from the first of `files` that defines it. A file is `None` if its location is unknown.
+/// Reads the service `name` from the first of `files` that defines it. A file is `None` if its
+/// location is unknown.
 fn read_service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
     for file in files.iter().flatten() {
         match fs::read_to_string(file) {
@@ -145,7 +150,8 @@ fn read_service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> 
         .fix(format!("add a `[{name}]` section to the service file")))
 }
 
-/// Returns the `key=value` lines of the section `[name]` of a service file, or `None` if there is no such section.
+/// Returns the `key=value` lines of the section `[name]` of a service file, or `None` if there is
+/// no such section.
 pub(super) fn parse_service_section(text: &str, name: &str) -> Option<Pairs> {
     let mut lines = text.lines().map(str::trim);
     // Advance to the line after the section's header.
@@ -180,7 +186,8 @@ mod tests {
         };
         let found =
             with_defaults(pairs(&[("service", "shop"), ("user", "me")]), &environment).unwrap();
-        // The pairs are in ascending precedence: one from the environment, two from the service, and the two explicit ones.
+        // The pairs are in ascending precedence: one from the environment, two from the service,
+        // and the two explicit ones.
         let expected =
             [("host", "away"), ("host", "db"), ("user", "u"), ("service", "shop"), ("user", "me")];
         assert_eq!(found, pairs(&expected));
@@ -202,7 +209,8 @@ mod tests {
             found.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
         };
         assert!(keys().is_empty());
-        // The files are added one by one. A certificate counts only with its key, and a revocation list only with a CA file.
+        // The files are added one by one. A certificate counts only with its key, and a revocation
+        // list only with a CA file.
         for (name, expected) in [
             ("postgresql.crt", vec![]),
             ("postgresql.key", vec!["sslcert", "sslkey"]),

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::settings::{Host, Settings};
 use crate::primitives::failure::Failure;
 
-/// Connects to the first address of the host that answers. `prepare` gets each TCP socket before it connects.
+/// Connects to the first address of the host that answers. `prepare` gets each TCP socket before it
+/// connects.
 ///
 /// It blocks until `deadline` at most, except that the DNS lookup has no timeout.
 pub fn dial(
@@ -42,8 +43,8 @@ pub fn dial(
     first_to_answer(&addresses, deadline, dial_tcp).map_err(failed)
 }
 
-/// Calls `connect` with each address and a timeout, until one call succeeds. Each address gets an equal share of the remaining
-/// time, so that one that does not respond cannot use it all.
+/// Calls `connect` with each address and a timeout, until one call succeeds. Each address gets an
+/// equal share of the remaining time, so that one that does not respond cannot use it all.
 fn first_to_answer<T>(
     addresses: &[SocketAddr],
     deadline: Instant,
@@ -65,15 +66,16 @@ fn first_to_answer<T>(
     Err(last_error)
 }
 
-/// Connects to a Unix socket. As in libpq, a path that begins with `@` is a name in Linux's abstract namespace.
+/// Connects to a Unix socket. As in libpq, a path that begins with `@` is a name in Linux's
+/// abstract namespace.
 fn dial_unix(path: &str, deadline: Instant) -> io::Result<Socket> {
     let address = match path.strip_prefix('@') {
         Some(name) => SockAddr::unix(format!("\0{name}"))?,
         None => SockAddr::unix(path)?,
     };
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    // `connect` blocks while the server's listen queue is full, and the write timeout limits that wait. A timeout of zero
-    // would mean no limit.
+    // `connect` blocks while the server's listen queue is full, and the write timeout limits that
+    // wait. A timeout of zero would mean no limit.
     let time_left = deadline.saturating_duration_since(Instant::now());
     socket.set_write_timeout(Some(time_left.max(Duration::from_micros(1))))?;
     socket.connect(&address)?;
@@ -93,7 +95,8 @@ mod tests {
             shares.push(share.as_secs());
             if address.port() == 3 { Ok(3) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
         });
-        // The clock is paused, so all 12 s remain each time. They are divided among three addresses, then two, then one.
+        // The clock is paused, so all 12 s remain each time. They are divided among three
+        // addresses, then two, then one.
         assert_eq!((port.unwrap(), shares), (3, vec![4, 6, 12]));
     }
 }

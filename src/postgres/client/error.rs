@@ -1,7 +1,8 @@
 //! Converts PostgreSQL's errors to [`Failure`]s, and classifies them by their SQLSTATE.
 //!
-//! The text is never used for that, because it differs between versions and languages. If a SQLSTATE has several causes, as
-//! `undefined_object` does, the caller queries the catalog and builds a more precise failure itself.
+//! The text is never used for that, because it differs between versions and languages. If a
+//! SQLSTATE has several causes, as `undefined_object` does, the caller queries the catalog and
+//! builds a more precise failure itself.
 
 use std::error::Error as StdError;
 use std::io;
@@ -38,10 +39,11 @@ impl HasSqlState for Failure {
     }
 }
 
-/// Classifies a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes"). A `Transient` failure is retried, a `Fixable` one
-/// needs an operator, and a `Definite` one cannot be overcome by retrying.
+/// Classifies a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes"). A `Transient` failure is
+/// retried, a `Fixable` one needs an operator, and a `Definite` one cannot be overcome by retrying.
 ///
-/// An unknown code is `Fixable`, because it may never clear without help, so an operator must see it.
+/// An unknown code is `Fixable`, because it may never clear without help, so an operator must see
+/// it.
 fn classify(sqlstate: &str) -> FailureClass {
     match sqlstate {
         // The database was dropped. Unlike the rest of class 57, that is permanent.
@@ -51,23 +53,25 @@ fn classify(sqlstate: &str) -> FailureClass {
         // Another client holds a lock or the slot.
         LOCK_NOT_AVAILABLE | "55006" => FailureClass::Transient,
         _ => match sqlstate.get(..2).unwrap_or_default() {
-            // These classes are connection errors (08), rollbacks such as deadlocks (40), a lack of resources such as slots or
-            // walsenders (53), shutdowns, startups and cancellations (57), system errors (58) and internal errors.
+            // These classes are connection errors (08), rollbacks such as deadlocks (40), a lack of
+            // resources such as slots or walsenders (53), shutdowns, startups and
+            // cancellations (57), system errors (58) and internal errors.
             "08" | "40" | "53" | "57" | "58" | INTERNAL_ERROR_CLASS => FailureClass::Transient,
             _ => FailureClass::Fixable,
         },
     }
 }
 
-/// Returns whether a retry would fail in the same way, because the cause is in the data or in the server itself.
+/// Returns whether a retry would fail in the same way, because the cause is in the data or in the
+/// server itself.
 pub fn is_persistent(failure: &Failure) -> bool {
     let is_internal =
         failure.error_code().is_some_and(|code| code.starts_with(INTERNAL_ERROR_CLASS));
     is_internal || failure.class() == FailureClass::Fixable
 }
 
-/// Converts an ErrorResponse to a failure with the text `doing: message: detail`. The SQLSTATE becomes its code, and the
-/// server's hint its fix. It never quotes a row.
+/// Converts an ErrorResponse to a failure with the text `doing: message: detail`. The SQLSTATE
+/// becomes its code, and the server's hint its fix. It never quotes a row.
 pub fn from_server(doing: &str, error: &ServerError<'_>) -> Failure {
     let (text, hint) = error.redacted(doing);
     let failure = Failure::new(classify(error.sqlstate), format!("{doing}: {text}"));
@@ -83,8 +87,8 @@ pub fn sql_failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
     statement_failure(doing, None, error)
 }
 
-/// Converts an error of an SQL connection to a failure. `statement` is the SQL that failed, if known. Names that occur in it
-/// are not row data, so the message may quote them.
+/// Converts an error of an SQL connection to a failure. `statement` is the SQL that failed, if
+/// known. Names that occur in it are not row data, so the message may quote them.
 pub(super) fn statement_failure(
     doing: &str,
     statement: Option<&str>,
@@ -110,8 +114,8 @@ pub(super) fn statement_failure(
     }
 }
 
-/// Classifies an error that the client has detected. A lost connection is transient. Anything else needs an operator, such as
-/// a rejected client certificate or a missing password.
+/// Classifies an error that the client has detected. A lost connection is transient. Anything else
+/// needs an operator, such as a rejected client certificate or a missing password.
 fn class_without_sqlstate(error: &tokio_postgres::Error) -> FailureClass {
     if tls::rejection_fix(error).is_some() {
         return FailureClass::Fixable;
@@ -126,13 +130,14 @@ mod tests {
 
     #[test]
     fn classes_follow_the_sqlstate() {
-        // These are a shutdown, a startup, too many connections, an exceeded limit, a broken connection, a slot in use, a lock timeout and
-        // a deadlock.
+        // These are a shutdown, a startup, too many connections, an exceeded limit, a broken
+        // connection, a slot in use, a lock timeout and a deadlock.
         for transient in ["57P01", "57P03", "53300", "53400", "08006", "55006", "55P03", "40P01"] {
             assert_eq!(classify(transient), FailureClass::Transient, "{transient}");
         }
-        // These are a wrong password, a rejected login, a missing privilege, an unknown database, an unknown table, a dropped database, an
-        // object in the wrong state, and two malformed codes.
+        // These are a wrong password, a rejected login, a missing privilege, an unknown database,
+        // an unknown table, a dropped database, an object in the wrong state, and two
+        // malformed codes.
         for fixable in ["28P01", "28000", "42501", "3D000", "42P01", "57P04", "55000", "", "9"] {
             assert_eq!(classify(fixable), FailureClass::Fixable, "{fixable}");
         }

@@ -1,4 +1,5 @@
-//! Wraps the built-in PostgreSQL functions that the backend and the commands call, each in a single query.
+//! Wraps the built-in PostgreSQL functions that the backend and the commands call, each in a single
+//! query.
 
 use super::SqlSession;
 use crate::primitives::failure::Failure;
@@ -13,7 +14,8 @@ const DATA_EXCEPTION: &str = "22";
 
 const TERMINATE_BACKEND_SQL: &str = "SELECT pg_terminate_backend($1)";
 
-/// Returns the text of the `given` snapshot after the server has validated it, or of the current snapshot if none is given.
+/// Returns the text of the `given` snapshot after the server has validated it, or of the current
+/// snapshot if none is given.
 pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
     Ok(session.query_one("reading a snapshot", SNAPSHOT_SQL, &[&given]).await?.get(0))
 }
@@ -23,7 +25,8 @@ pub async fn now(session: &SqlSession) -> Result<String, Failure> {
     Ok(session.query_one("reading the time", "SELECT now()::text", &[]).await?.get(0))
 }
 
-/// Returns the WAL insert position. Do not call this in polling mode, which must work on servers that forbid the WAL functions.
+/// Returns the WAL insert position. Do not call this in polling mode, which must work on servers
+/// that forbid the WAL functions.
 pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let doing = "reading the current WAL position";
     let sql = "SELECT pg_current_wal_insert_lsn()::text";
@@ -33,8 +36,9 @@ pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
 
 /// Returns the timeline that the server is writing.
 pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
-    // The timeline is the first 8 hexadecimal digits of the current WAL file's name, and the cast to `oid` makes it a `u32`.
-    // `pg_control_checkpoint` would report the old timeline for a while after a promotion.
+    // The timeline is the first 8 hexadecimal digits of the current WAL file's name, and the cast
+    // to `oid` makes it a `u32`. `pg_control_checkpoint` would report the old timeline for a
+    // while after a promotion.
     let sql =
         "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint::oid";
     Ok(session.query_one("reading the timeline", sql, &[]).await?.get(0))
@@ -45,8 +49,8 @@ pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> R
     session.query(doing, TERMINATE_BACKEND_SQL, &[&pid]).await.map(drop)
 }
 
-/// Parses a time that the user has given: an age such as `2h`, or any timestamp that PostgreSQL accepts. Returns `None` only
-/// if `text` is `None`.
+/// Parses a time that the user has given: an age such as `2h`, or any timestamp that PostgreSQL
+/// accepts. Returns `None` only if `text` is `None`.
 pub async fn parse_time(
     session: &SqlSession,
     text: Option<&str>,
@@ -60,8 +64,9 @@ pub async fn parse_time(
     let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
     let result = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
     let row = result.map_err(|failure| {
-        // An invalid time causes a data exception. `SqlSession` hides the server's message for those, because it could quote a row. The
-        // user would not learn what is wrong, so the failure is replaced with one that says so.
+        // An invalid time causes a data exception. `SqlSession` hides the server's message for
+        // those, because it could quote a row. The user would not learn what is wrong, so
+        // the failure is replaced with one that says so.
         if !failure.error_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
             return failure;
         }

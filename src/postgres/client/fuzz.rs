@@ -1,6 +1,8 @@
-//! Provides the fuzz targets for connection strings and libpq's files, which `fuzz/` and `tests/fuzz.rs` run.
+//! Provides the fuzz targets for connection strings and libpq's files, which `fuzz/` and
+//! `tests/fuzz.rs` run.
 //!
-//! Every input must either be rejected or survive a round trip, and no password may appear in any output.
+//! Every input must either be rejected or survive a round trip, and no password may appear in any
+//! output.
 
 use std::slice;
 
@@ -11,7 +13,8 @@ use super::settings::Settings;
 use super::{conninfo, defaults, passfile};
 use crate::primitives::failure::Failure;
 
-/// Fuzzes the parser with each line of `bytes`, first as a connection string and then as the password within one.
+/// Fuzzes the parser with each line of `bytes`, first as a connection string and then as the
+/// password within one.
 pub fn connection_string(bytes: &[u8]) {
     for line in String::from_utf8_lossy(bytes).lines() {
         if let Some(Ok(settings)) = parse(line) {
@@ -21,7 +24,8 @@ pub fn connection_string(bytes: &[u8]) {
     }
 }
 
-/// Parses `text` with an empty environment. Returns `None` if it names a service, because that would read a file.
+/// Parses `text` with an empty environment. Returns `None` if it names a service, because that
+/// would read a file.
 fn parse(text: &str) -> Option<Result<Settings, Failure>> {
     let pairs = conninfo::parse_pairs(text).unwrap_or_default();
     let names_file = pairs.iter().any(|(key, _)| key == "service");
@@ -29,7 +33,8 @@ fn parse(text: &str) -> Option<Result<Settings, Failure>> {
     (!names_file).then(|| Settings::parse_with_environment(text, separate_password, &|_| None))
 }
 
-/// Asserts that `settings` survive conversion to a URL and back, except for passwords, and that their timeout cannot overflow.
+/// Asserts that `settings` survive conversion to a URL and back, except for passwords, and that
+/// their timeout cannot overflow.
 fn assert_round_trip(settings: &Settings) {
     let url = settings.url();
     let reparsed =
@@ -42,8 +47,8 @@ fn assert_round_trip(settings: &Settings) {
     assert!(Instant::now().checked_add(settings.connect_timeout).is_some(), "{url}");
 }
 
-/// Uses `text` as an unescaped password in a URL, with the marker `hush` in its middle. Asserts that the marker appears neither
-/// in the printed settings nor in an error.
+/// Uses `text` as an unescaped password in a URL, with the marker `hush` in its middle. Asserts
+/// that the marker appears neither in the printed settings nor in an error.
 fn assert_password_is_hidden(text: &str) {
     if text.contains("hush") {
         return;
@@ -53,8 +58,9 @@ fn assert_password_is_hidden(text: &str) {
     let (before, after) = text.split_at(middle);
     let url = format!("postgres://relay:{before}hush{after}@db/shop");
 
-    // If the password contains `?user=` or another known parameter, the rest of the URL is a valid query. The marker is then not part of a
-    // password, and may be printed, so such an input is skipped.
+    // If the password contains `?user=` or another known parameter, the rest of the URL is a valid
+    // query. The marker is then not part of a password, and may be printed, so such an input is
+    // skipped.
     let is_known =
         |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_known_parameter(key));
     if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(is_known)) {
@@ -69,7 +75,8 @@ fn assert_password_is_hidden(text: &str) {
     assert!(!shown.contains("hush"), "{url}: {shown}");
 }
 
-/// Parses `bytes` as a password file and as a service file. Each value that is found must survive being written and parsed again.
+/// Parses `bytes` as a password file and as a service file. Each value that is found must survive
+/// being written and parsed again.
 pub fn libpq_files(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let settings =

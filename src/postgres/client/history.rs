@@ -1,5 +1,6 @@
-//! Remembers the logins that were made with one connection string. Later connections use this to try the last primary first,
-//! to notice a failover, and to tell a password rotation from a wrong password.
+//! Remembers the logins that were made with one connection string. Later connections use this to
+//! try the last primary first, to notice a failover, and to tell a password rotation from a wrong
+//! password.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +12,20 @@ use tokio::time::Instant;
 use super::settings::Host;
 use crate::primitives::sabotage;
 
-/// How long a rejected password is retried, so that its file or command can catch up with a rotation.
+/// How long a rejected password is retried, so that its file or command can catch up with a
+/// rotation.
 const PASSWORD_ROTATION_GRACE: Duration = Duration::from_secs(60);
 
 /// A server's host and port.
 pub(super) type Address = (Host, u16);
 
-/// The outcome of recent logins. All clones of a `Settings` share it. Any two histories are equal, so that comparing settings
-/// ignores them.
+/// The outcome of recent logins. All clones of a `Settings` share it. Any two histories are equal,
+/// so that comparing settings ignores them.
 #[derive(Clone, Debug, Default)]
 pub struct LoginHistory {
     last_server: watch::Sender<Option<Address>>,
-    /// When the password was first rejected, or `None` if that has not happened since the last successful login.
+    /// When the password was first rejected, or `None` if that has not happened since the last
+    /// successful login.
     rejected_since: Arc<Mutex<Option<Instant>>>,
 }
 

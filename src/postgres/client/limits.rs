@@ -16,7 +16,8 @@ pub struct Limits {
     statement_millis: Option<u32>,
     lock_millis: Option<u32>,
     idle_in_transaction_millis: Option<u32>,
-    /// The `statement_timeout` to which the SQL text itself switches partway through. See [`Limits::followed_by`].
+    /// The `statement_timeout` to which the SQL text itself switches partway through. See
+    /// [`Limits::followed_by`].
     later_statement_millis: Option<u32>,
     /// The settings to apply, with one bit for each [`QuerySetting`].
     setting_bits: u16,
@@ -65,13 +66,15 @@ impl Limits {
         setting_bits: 0,
     };
 
-    /// The limits for a statement that must use an index, if there is one, instead of reading a whole table.
+    /// The limits for a statement that must use an index, if there is one, instead of reading a
+    /// whole table.
     pub const LOOKUP: Self = Self::INHERITED
         .with(QuerySetting::NoRowSecurity)
         .with(QuerySetting::NoSeqScan)
         .with_statement(Duration::from_secs(30));
 
-    /// The limits for reading one page of rows. The lock timeout is short, so that one locked table does not delay the others.
+    /// The limits for reading one page of rows. The lock timeout is short, so that one locked table
+    /// does not delay the others.
     pub const PAGE: Self = Self::LOOKUP.with_lock(Duration::from_millis(100));
 
     /// The limits for a statement that may read a whole table.
@@ -102,10 +105,12 @@ impl Limits {
         Self { setting_bits: self.setting_bits | setting.bit(), ..self }
     }
 
-    /// Extends the client's deadline for a string of several statements, which starts under `self` and switches to `later` partway through.
-    /// The client then waits for the longer of the two statement timeouts.
+    /// Extends the client's deadline for a string of several statements, which starts under `self`
+    /// and switches to `later` partway through. The client then waits for the longer of the two
+    /// statement timeouts.
     ///
-    /// This does not send `later` to the server. The caller must put `later.local_sql()` into the string where the switch belongs.
+    /// This does not send `later` to the server. The caller must put `later.local_sql()` into the
+    /// string where the switch belongs.
     pub const fn followed_by(self, later: Self) -> Self {
         Self { later_statement_millis: later.statement_millis, ..self }
     }
@@ -120,7 +125,8 @@ impl Limits {
         self.assignments("SET")
     }
 
-    /// Returns the timeouts from [`Self::with_statement`] and [`Self::followed_by`], where set. The client's deadline must allow for the longest.
+    /// Returns the timeouts from [`Self::with_statement`] and [`Self::followed_by`], where set. The
+    /// client's deadline must allow for the longest.
     pub(super) fn statement_timeouts(self) -> impl Iterator<Item = Duration> {
         let timeouts = self.statement_millis.into_iter().chain(self.later_statement_millis);
         timeouts.map(|millis| Duration::from_millis(u64::from(millis)))

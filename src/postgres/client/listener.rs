@@ -1,4 +1,5 @@
-//! Opens an SQL session that runs `LISTEN`, so that a `NOTIFY` can wake the poller before its next interval.
+//! Opens an SQL session that runs `LISTEN`, so that a `NOTIFY` can wake the poller before its next
+//! interval.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
-/// Listens on `channel` on the first suitable server, and signals `notified` for each notification until the returned session
-/// is dropped. Returns `None` behind a connection pooler, where the notifications could reach another client.
+/// Listens on `channel` on the first suitable server, and signals `notified` for each notification
+/// until the returned session is dropped. Returns `None` behind a connection pooler, where the
+/// notifications could reach another client.
 pub async fn listen(
     settings: &Settings,
     application_name: &str,

@@ -3,7 +3,8 @@
 //! TLS is negotiated here and not by tokio-postgres, so that it behaves as in libpq and as on
 //! replication connections.
 //!
-//! The submodule `stream` wraps the plain or encrypted socket for tokio-postgres, and enforces libpq's `require_auth` on it.
+//! The submodule `stream` wraps the plain or encrypted socket for tokio-postgres, and enforces
+//! libpq's `require_auth` on it.
 
 mod stream;
 
@@ -34,7 +35,8 @@ const PASSWORD_MISSING: &str = "password missing";
 
 type LoggedIn = (Client, Connection<SqlStream, SqlStream>);
 
-/// The stage at which an attempt failed. It determines whether a second attempt is made with the other choice of encryption.
+/// The stage at which an attempt failed. It determines whether a second attempt is made with the
+/// other choice of encryption.
 enum AttemptFailure {
     Handshake(Failure),
     Login {
@@ -85,8 +87,8 @@ fn client_config(settings: &Settings, application_name: &str, options: &str) -> 
         .dbname(&settings.dbname)
         .application_name(settings.application_name.as_deref().unwrap_or(application_name))
         .channel_binding(settings.encryption.channel_binding)
-        // These two settings make tokio-postgres skip its SSLRequest and call our no-op TLS connector, which returns the
-        // stream as it is, encrypted or not.
+        // These two settings make tokio-postgres skip its SSLRequest and call our no-op TLS
+        // connector, which returns the stream as it is, encrypted or not.
         .ssl_negotiation(SslNegotiation::Direct)
         .ssl_mode(TlsUse::Require);
     // Some poolers reject the `options` parameter even if it is empty.
@@ -155,7 +157,8 @@ async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     socket.write_all(&request).await.map_err(io_failure)?;
-    // Read exactly one byte. Any plaintext that follows it must not be buffered and mistaken for encrypted data.
+    // Read exactly one byte. Any plaintext that follows it must not be buffered and mistaken for
+    // encrypted data.
     tls::is_request_accepted(settings, socket.read_u8().await.map_err(io_failure)?)
 }
 

@@ -1,12 +1,13 @@
-//! Builds the statements with which each SQL session overrides the server parameters that the relay's SQL depends on. A role,
-//! a database or a pooler's other clients may have changed any of them.
+//! Builds the statements with which each SQL session overrides the server parameters that the
+//! relay's SQL depends on. A role, a database or a pooler's other clients may have changed any of
+//! them.
 
 use super::limits::Limits;
 use super::session::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// The name and SQL value of each parameter. `search_path` is empty because every name in the relay's SQL is qualified. JIT is
-/// off because compiling would take longer than the queries.
+/// The name and SQL value of each parameter. `search_path` is empty because every name in the
+/// relay's SQL is qualified. JIT is off because compiling would take longer than the queries.
 const PARAMETERS: [(&str, &str); 13] = [
     ("statement_timeout", "'30s'"),
     ("lock_timeout", "'10s'"),
@@ -27,7 +28,8 @@ const PARAMETERS: [(&str, &str); 13] = [
 const SERVER_PROPERTIES_SQL: &str = "\
 SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL";
 
-/// Builds the statements that set the parameters on one server. Its fields are the server's properties that determine what can be set.
+/// Builds the statements that set the parameters on one server. Its fields are the server's
+/// properties that determine what can be set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parameters {
     is_standby: bool,
@@ -43,7 +45,8 @@ impl Parameters {
         Ok(Self { is_standby: is_true(0), has_transaction_timeout: is_true(1) })
     }
 
-    /// Returns the statements that set the parameters once, for a connection that does not go through a pooler.
+    /// Returns the statements that set the parameters once, for a connection that does not go
+    /// through a pooler.
     pub(super) fn session_sql(self) -> String {
         format!(
             "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
@@ -54,8 +57,9 @@ impl Parameters {
 
     /// Returns the statements that must start each transaction on a connection that may be pooled.
     ///
-    /// They select READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and a table that was rewritten
-    /// meanwhile would appear empty. SERIALIZABLE would also make the application's transactions fail.
+    /// They select READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and
+    /// a table that was rewritten meanwhile would appear empty. SERIALIZABLE would also make
+    /// the application's transactions fail.
     pub(super) fn transaction_sql(self) -> String {
         let access = if self.is_standby { "" } else { ", READ WRITE" };
         format!(

@@ -1,5 +1,5 @@
-//! Looks up a password in libpq's password file, `~/.pgpass` by default (PostgreSQL manual, "The Password File"). It is used
-//! for each connection that has no other password.
+//! Looks up a password in libpq's password file, `~/.pgpass` by default (PostgreSQL manual, "The
+//! Password File"). It is used for each connection that has no other password.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -11,7 +11,8 @@ use super::settings::{Host, Settings};
 use crate::config::Secret;
 use crate::primitives::shell;
 
-/// The default directories of the server's Unix socket. A connection through one of them matches `localhost` in the file.
+/// The default directories of the server's Unix socket. A connection through one of them matches
+/// `localhost` in the file.
 const DEFAULT_SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// The permission bits that give the group or other users access to a file.
@@ -20,8 +21,8 @@ const GROUP_AND_WORLD_ACCESS: u32 = 0o077;
 /// The host, port, database and user precede the password in each line.
 const FIELDS_BEFORE_PASSWORD: usize = 4;
 
-/// Returns the password for the first server of `settings`. The file is read on each call, so that changes take effect. As in
-/// libpq, it is ignored if other users have access to it.
+/// Returns the password for the first server of `settings`. The file is read on each call, so that
+/// changes take effect. As in libpq, it is ignored if other users have access to it.
 pub(super) fn password(settings: &Settings) -> Option<Secret> {
     let default_path = || Some(env::home_dir()?.join(".pgpass"));
     let path = settings.passfile.clone().or_else(default_path)?;
@@ -50,8 +51,8 @@ fn read_private_file(path: &Path) -> io::Result<String> {
     fs::read_to_string(path)
 }
 
-/// Returns the password of the first line in `text` that matches `settings`. A line is `host:port:database:user:password`, and
-/// `*` matches any value.
+/// Returns the password of the first line in `text` that matches `settings`. A line is
+/// `host:port:database:user:password`, and `*` matches any value.
 pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
     let host = match &settings.host {
         Host::Unix(path)
@@ -101,8 +102,9 @@ mod tests {
 
     #[test]
     fn the_first_matching_line_supplies_the_password() {
-        // The lines are a comment, a malformed line, an exact entry, an entry for any host with the escaped password `t:w\o:`, a catch-all
-        // for the host `a`, an entry for the escaped address `::1`, and one for `localhost`.
+        // The lines are a comment, a malformed line, an exact entry, an entry for any host with the
+        // escaped password `t:w\o:`, a catch-all for the host `a`, an entry for the escaped
+        // address `::1`, and one for `localhost`.
         let file = "# a:5432:d:u:no\nbroken\na:5433:d:u:one\n*:5432:d:u:t\\:w\\\\o:\na:*:*:*:three\n\
                     \\:\\:1:5432:d:u:six\nlocalhost:5432:d:v:local";
         assert_eq!(password_for(file, "postgres://u@a:5433/d").as_deref(), Some("one"));

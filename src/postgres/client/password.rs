@@ -1,7 +1,8 @@
-//! Fetches the current password before each connection, so that credentials can rotate without a restart.
+//! Fetches the current password before each connection, so that credentials can rotate without a
+//! restart.
 //!
-//! The password can come from a file or a command, or be an AWS IAM token. SQL sessions fetch it asynchronously, and
-//! replication connections use the blocking variant.
+//! The password can come from a file or a command, or be an AWS IAM token. SQL sessions fetch it
+//! asynchronously, and replication connections use the blocking variant.
 
 use std::thread;
 
@@ -28,7 +29,8 @@ impl Settings {
         )
     }
 
-    /// Returns a copy of the settings with the current password. This blocks while a password command runs or AWS responds.
+    /// Returns a copy of the settings with the current password. This blocks while a password
+    /// command runs or AWS responds.
     pub fn with_current_password_blocking(&self) -> Result<Self, Failure> {
         match &self.password_source {
             None => Ok(self.clone()),
@@ -42,7 +44,8 @@ impl Settings {
         }
     }
 
-    /// Returns the IAM token for `self.host` and `self.port`, or `None` if IAM is not used or no token was fetched yet.
+    /// Returns the IAM token for `self.host` and `self.port`, or `None` if IAM is not used or no
+    /// token was fetched yet.
     pub fn iam_token(&self) -> Option<Secret> {
         let Some(PasswordSource::RdsIam { tokens, .. }) = &self.password_source else {
             return None;
@@ -52,7 +55,8 @@ impl Settings {
     }
 }
 
-/// Returns a copy of `settings` with the current password from their password source, if they have one.
+/// Returns a copy of `settings` with the current password from their password source, if they have
+/// one.
 pub(super) async fn with_current_password(settings: &Settings) -> Result<Settings, Failure> {
     match &settings.password_source {
         None => Ok(settings.clone()),
@@ -64,7 +68,8 @@ pub(super) async fn with_current_password(settings: &Settings) -> Result<Setting
     }
 }
 
-/// Returns a copy of `settings` with a new token for each server, since a token is valid for one host, port and user.
+/// Returns a copy of `settings` with a new token for each server, since a token is valid for one
+/// host, port and user.
 async fn with_iam_tokens(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> {
     let servers = settings.servers().map(|(host, port)| match host {
         Host::Tcp(host) => Ok((host.as_str(), port)),
@@ -76,15 +81,16 @@ async fn with_iam_tokens(settings: &Settings, iam: &AwsIam) -> Result<Settings, 
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
 
     let tokens = aws::rds_tokens(iam, &servers, &settings.user).await?;
-    // The first server's token becomes the password. A connection to another server looks up its own with `iam_token`.
+    // The first server's token becomes the password. A connection to another server looks up its
+    // own with `iam_token`.
     let password = tokens.first().cloned();
     let servers = servers.into_iter().map(|(host, port)| (host.to_owned(), port));
     let source = PasswordSource::RdsIam { iam: iam.clone(), tokens: servers.zip(tokens).collect() };
     Ok(Settings { password, password_source: Some(source), ..settings.clone() })
 }
 
-/// Blocks until `signing`, the future that creates the IAM tokens, completes. It runs on a thread and a runtime of its own, because
-/// `block_on` panics if the caller is already inside a runtime.
+/// Blocks until `signing`, the future that creates the IAM tokens, completes. It runs on a thread
+/// and a runtime of its own, because `block_on` panics if the caller is already inside a runtime.
 fn block_on_own_thread(
     signing: impl Future<Output = Result<Settings, Failure>> + Send,
 ) -> Result<Settings, Failure> {

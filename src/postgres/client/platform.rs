@@ -1,6 +1,7 @@
 //! Detects the platform that manages the server: a cloud service or a cluster manager.
 //!
-//! These platforms reject or undo `ALTER SYSTEM`, so the fix of a finding must use their own way of changing a setting.
+//! These platforms reject or undo `ALTER SYSTEM`, so the fix of a finding must use their own way of
+//! changing a setting.
 
 use super::SqlSession;
 use crate::primitives::failure::Failure;
@@ -20,8 +21,9 @@ pub enum HostingPlatform {
 }
 
 impl HostingPlatform {
-    /// Says when this platform drops a logical slot of its own accord, whatever `max_slot_wal_keep_size` allows. Returns `None` if it
-    /// is not known to drop slots that fall behind.
+    /// Says when this platform drops a logical slot of its own accord, whatever
+    /// `max_slot_wal_keep_size` allows. Returns `None` if it is not known to drop slots that
+    /// fall behind.
     pub fn slot_drop_policy(self) -> Option<&'static str> {
         match self {
             Self::Neon => Some(
@@ -33,8 +35,8 @@ impl HostingPlatform {
     }
 }
 
-/// Each entry has a platform, a role that it creates and a setting that it defines. Both must exist for it to be detected.
-/// The first match wins.
+/// Each entry has a platform, a role that it creates and a setting that it defines. Both must exist
+/// for it to be detected. The first match wins.
 const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 8] = [
     (HostingPlatform::Rds, "rds_superuser", "rds.logical_replication"),
     (HostingPlatform::AlloyDb, "alloydbsuperuser", "alloydb.logical_decoding"),
@@ -43,15 +45,18 @@ const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 8] = [
     (HostingPlatform::Neon, "neon_superuser", "neon.timeline_id"),
     // PlanetScale is recognized by its role alone, so this names a setting that every server has.
     (HostingPlatform::PlanetScale, "pscale_superuser", "wal_level"),
-    // Supabase's own settings exist only once `supautils` is loaded, so this names a setting that every server has.
+    // Supabase's own settings exist only once `supautils` is loaded, so this names a setting that
+    // every server has.
     (HostingPlatform::Supabase, "supabase_admin", "wal_level"),
     (HostingPlatform::CloudNativePg, "streaming_replica", "cnpg.config_sha256"),
 ];
 
-/// `$1` and `$2` are parallel arrays with the roles and the settings of [`PLATFORM_SIGNATURES`]. The query returns three columns:
+/// `$1` and `$2` are parallel arrays with the roles and the settings of [`PLATFORM_SIGNATURES`].
+/// The query returns three columns:
 ///
 /// - The cluster's name.
-/// - Whether Patroni runs the server. It is recognized by three settings that only Patroni passes on the server's command line.
+/// - Whether Patroni runs the server. It is recognized by three settings that only Patroni passes
+///   on the server's command line.
 /// - The role of each signature (`mark`) whose role and setting both exist.
 const DETECT_PLATFORM_SQL: &str = "\
 SELECT current_setting('cluster_name'),
@@ -156,8 +161,9 @@ impl ManagedServer {
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
-            // Each server of a Patroni cluster must list the slots of the other servers, so one cluster-wide value would not do. The
-            // setting goes into the server's own Patroni file, which overrides the cluster's configuration.
+            // Each server of a Patroni cluster must list the slots of the other servers, so one
+            // cluster-wide value would not do. The setting goes into the server's own
+            // Patroni file, which overrides the cluster's configuration.
             HostingPlatform::Patroni if name == "synchronized_standby_slots" => format!(
                 "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
                  lists only its peers, then {}",
@@ -174,8 +180,8 @@ impl ManagedServer {
     }
 }
 
-/// Converts a size such as `5GB` to a bare number of megabytes, and returns any other value unchanged. Cloud services accept
-/// only a number in the setting's own unit.
+/// Converts a size such as `5GB` to a bare number of megabytes, and returns any other value
+/// unchanged. Cloud services accept only a number in the setting's own unit.
 fn in_megabytes(value: &str) -> String {
     let convert = |unit, factor: u64| {
         let number: u64 = value.strip_suffix(unit)?.parse().ok()?;

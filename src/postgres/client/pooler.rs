@@ -1,25 +1,29 @@
 //! Detects connection poolers such as PgBouncer, and tells the user how to connect directly.
 //!
-//! A pooler shares server sessions among its clients, but replication and `LISTEN` need their own. A connection that must be
-//! direct therefore logs in with [`DIRECT_OPTION`], and then runs [`REQUIRE_DIRECT_SQL`]. Behind a pooler, one of them fails.
+//! A pooler shares server sessions among its clients, but replication and `LISTEN` need their own.
+//! A connection that must be direct therefore logs in with [`DIRECT_OPTION`], and then runs
+//! [`REQUIRE_DIRECT_SQL`]. Behind a pooler, one of them fails.
 
 use super::settings::{Host, Settings};
 use crate::primitives::failure::Failure;
 
-/// A startup option that sets a custom parameter without any effect. A pooler either rejects it or does not forward it.
+/// A startup option that sets a custom parameter without any effect. A pooler either rejects it or
+/// does not forward it.
 pub const DIRECT_OPTION: &str = "-c pgoutbox.direct=on";
-/// Divides by zero unless [`DIRECT_OPTION`] has reached the server. That aborts the rest of the batch, whose `SET` statements
-/// would otherwise affect the pooler's other clients.
+/// Divides by zero unless [`DIRECT_OPTION`] has reached the server. That aborts the rest of the
+/// batch, whose `SET` statements would otherwise affect the pooler's other clients.
 pub const REQUIRE_DIRECT_SQL: &str = "\
 SELECT 1 / (pg_catalog.current_setting('pgoutbox.direct', true) IS NOT NULL)::integer";
 
 /// The SQLSTATE with which [`REQUIRE_DIRECT_SQL`] fails. Nothing else in a login can cause it.
 const DIVISION_BY_ZERO: &str = "22012";
-/// The SQLSTATEs with which poolers reject the login. PgBouncer uses `08P01` for all its errors, and RDS Proxy uses `0A000` for
-/// startup options. PostgreSQL itself has no reason to answer the relay's login with either.
+/// The SQLSTATEs with which poolers reject the login. PgBouncer uses `08P01` for all its errors,
+/// and RDS Proxy uses `0A000` for startup options. PostgreSQL itself has no reason to answer the
+/// relay's login with either.
 const POOLER_REJECTION_CODES: [&str; 2] = ["08P01", "0A000"];
 
-/// Returns whether a login with [`DIRECT_OPTION`], or [`REQUIRE_DIRECT_SQL`], failed because of a pooler.
+/// Returns whether a login with [`DIRECT_OPTION`], or [`REQUIRE_DIRECT_SQL`], failed because of a
+/// pooler.
 pub fn is_caused_by_pooler(failure: &Failure) -> bool {
     failure
         .error_code()
@@ -27,7 +31,8 @@ pub fn is_caused_by_pooler(failure: &Failure) -> bool {
 }
 
 impl Settings {
-    /// Explains a `failure` to connect if a pooler has caused it and the connection must be direct. Otherwise returns it unchanged.
+    /// Explains a `failure` to connect if a pooler has caused it and the connection must be direct.
+    /// Otherwise returns it unchanged.
     pub fn explain_if_pooler(&self, failure: Failure) -> Failure {
         if self.may_be_pooled || !is_caused_by_pooler(&failure) {
             return failure;
@@ -49,7 +54,8 @@ impl Settings {
         Failure::fixable(message).fix(self.direct_connection_fix())
     }
 
-    /// Returns instructions for bypassing the pooler. They are specific if the host name belongs to a known cloud service.
+    /// Returns instructions for bypassing the pooler. They are specific if the host name belongs to
+    /// a known cloud service.
     fn direct_connection_fix(&self) -> String {
         let Self { host: Host::Tcp(host), user, .. } = self else {
             return GENERIC_POOLER_FIX.to_owned();

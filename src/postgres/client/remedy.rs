@@ -1,6 +1,7 @@
 //! Turns a [`Remedy`], which describes a finding's fix as data, into instructions for one server.
 //!
-//! A self-managed server gets SQL. A cloud service or a cluster manager such as Patroni has its own way to change settings.
+//! A self-managed server gets SQL. A cloud service or a cluster manager such as Patroni has its own
+//! way to change settings.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -9,7 +10,8 @@ use crate::primitives::advice::RECOVER;
 use crate::report::finding::{Finding, Remedy};
 
 impl Finding {
-    /// Sets the fix to the instructions for a self-managed server, and keeps `remedy` so that it can be rendered for a platform later.
+    /// Sets the fix to the instructions for a self-managed server, and keeps `remedy` so that it
+    /// can be rendered for a platform later.
     #[must_use]
     pub fn remedy(self, remedy: Remedy) -> Self {
         Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
@@ -23,7 +25,8 @@ impl Remedy {
         Self::Reload { intro: "", name, value: value.into(), note }
     }
 
-    /// Returns the instructions for the `managed` server, or those for a self-managed one if it is `None`.
+    /// Returns the instructions for the `managed` server, or those for a self-managed one if it is
+    /// `None`.
     pub fn render(&self, managed: Option<&ManagedServer>) -> String {
         let instructions_to_set = |name: &str, value: &str| match managed {
             Some(managed) => managed.instructions_to_set(name, value),
@@ -62,7 +65,8 @@ impl Remedy {
     }
 }
 
-/// Formats the `ALTER SYSTEM` statement for a fix. The value is quoted unless it is a number or a WAL level.
+/// Formats the `ALTER SYSTEM` statement for a fix. The value is quoted unless it is a number or a
+/// WAL level.
 fn alter_system(name: &str, value: &str) -> String {
     if name == "wal_level" || value.parse::<u32>().is_ok() {
         return format!("`ALTER SYSTEM SET {name} = {value}`");

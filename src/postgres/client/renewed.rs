@@ -1,7 +1,8 @@
 //! Keeps a long-lived SQL connection for a background task, without holding up a server shutdown.
 //!
-//! A server in smart shutdown waits for its clients without telling them, and only refuses new connections. A
-//! [`RenewedSession`] therefore opens a new connection at regular intervals, before it closes the old one:
+//! A server in smart shutdown waits for its clients without telling them, and only refuses new
+//! connections. A [`RenewedSession`] therefore opens a new connection at regular intervals, before
+//! it closes the old one:
 //!
 //! | The new connection | The old connection |
 //! |---|---|
@@ -23,8 +24,8 @@ use crate::primitives::failure::Failure;
 /// A smart shutdown is noticed after this long at the latest.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
-/// Returns the age at which a connection is renewed. A shorter `wal_sender_timeout` lowers it, because a user who wants
-/// a dead peer to be noticed sooner wants the same for a shutdown.
+/// Returns the age at which a connection is renewed. A shorter `wal_sender_timeout` lowers it,
+/// because a user who wants a dead peer to be noticed sooner wants the same for a shutdown.
 pub fn renew_after(wal_sender_timeout: Option<Duration>) -> Duration {
     wal_sender_timeout.unwrap_or(MAX_CONNECTION_AGE).min(MAX_CONNECTION_AGE)
 }
@@ -46,7 +47,8 @@ impl Connector {
         }
     }
 
-    /// Creates a session that connects on first use. `purpose` completes the application name, as in `pgoutbox:orders monitor`.
+    /// Creates a session that connects on first use. `purpose` completes the application name, as
+    /// in `pgoutbox:orders monitor`.
     pub fn session(&self, purpose: &str) -> RenewedSession {
         let application_name = format!("pgoutbox:{} {purpose}", self.relay_name);
         RenewedSession::new(self.settings.clone(), application_name, self.max_age)
@@ -55,8 +57,9 @@ impl Connector {
 
 /// A connection that is opened on demand and renewed regularly.
 ///
-/// Only [`get`](Self::get) renews it, so an idle owner must call that at [`renew_at`](Self::renew_at), or close the
-/// connection. Transactions, advisory locks and prepared statements do not survive a renewal.
+/// Only [`get`](Self::get) renews it, so an idle owner must call that at
+/// [`renew_at`](Self::renew_at), or close the connection. Transactions, advisory locks and prepared
+/// statements do not survive a renewal.
 #[derive(Debug)]
 pub struct RenewedSession {
     settings: Settings,
@@ -80,20 +83,22 @@ impl RenewedSession {
         Self { settings, application_name, max_age, open: None, generation: 0 }
     }
 
-    /// Returns the connection, after opening or renewing it if necessary. If this call fails or is canceled, no
-    /// connection remains open.
+    /// Returns the connection, after opening or renewing it if necessary. If this call fails or is
+    /// canceled, no connection remains open.
     pub async fn get(&mut self) -> Result<&SqlSession, Failure> {
         let (session, _) = self.get_with_generation().await?;
         Ok(session)
     }
 
-    /// Like [`get`](Self::get), but also returns a number that grows with each new connection. It tells the caller when
-    /// to discard what belongs to one connection, such as prepared statements.
+    /// Like [`get`](Self::get), but also returns a number that grows with each new connection. It
+    /// tells the caller when to discard what belongs to one connection, such as prepared
+    /// statements.
     pub async fn get_with_generation(&mut self) -> Result<(&SqlSession, u64), Failure> {
         let usable = self.open.take().filter(|open| !open.session.is_closed());
         let open = match usable {
             Some(open) if Instant::now() < open.renew_at => open,
-            // The future of a login is large. It is boxed so that it does not enlarge every caller's future.
+            // The future of a login is large. It is boxed so that it does not enlarge every
+            // caller's future.
             old => Box::pin(self.renew(old)).await?,
         };
         let open = self.open.insert(open);
@@ -110,8 +115,8 @@ impl RenewedSession {
         self.open.as_ref().map(|open| open.renew_at)
     }
 
-    /// Makes the next [`get`](Self::get) try a new connection. The old one may be kept if that fails, so call
-    /// [`close`](Self::close) instead if it may be inside a failed transaction.
+    /// Makes the next [`get`](Self::get) try a new connection. The old one may be kept if that
+    /// fails, so call [`close`](Self::close) instead if it may be inside a failed transaction.
     pub fn renew_soon(&mut self) {
         if let Some(open) = &mut self.open {
             open.renew_at = Instant::now();
@@ -127,7 +132,8 @@ impl RenewedSession {
         self.open = None;
     }
 
-    /// Logs in again, and returns the connection to use from now on, according to the table at the top of this file.
+    /// Logs in again, and returns the connection to use from now on, according to the table at the
+    /// top of this file.
     async fn renew(&mut self, old: Option<OpenConnection>) -> Result<OpenConnection, Failure> {
         let login = connect(&self.settings, &self.application_name).await;
         let renew_at = Instant::now() + self.max_age;

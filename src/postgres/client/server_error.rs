@@ -1,4 +1,5 @@
-//! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error passes through here.
+//! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error
+//! passes through here.
 //!
 //! A message that may quote a row is replaced by the name of its error condition. The decision uses
 //! the SQLSTATE and the error's origin, because texts differ between versions and languages. A
@@ -6,17 +7,20 @@
 
 use tokio_postgres::error::{DbError, Severity};
 
-/// The substrings that identify a frame of the relay's own code: a `DO` block, or a function in its schema.
+/// The substrings that identify a frame of the relay's own code: a `DO` block, or a function in its
+/// schema.
 const OWN_FUNCTIONS: [&str; 2] = ["inline_code_block", " pgoutbox."];
 
 /// The procedural languages that come with PostgreSQL, as the context of an error names them.
 const LANGUAGES: [&str; 4] = ["PL/pgSQL", "PL/Perl", "PL/Python", "PL/Tcl"];
 
-/// The server routines that report denied privileges, timeouts and deadlocks, whatever code was running.
+/// The server routines that report denied privileges, timeouts and deadlocks, whatever code was
+/// running.
 const ROUTINES_WITHOUT_DATA: [&str; 3] = ["aclcheck_error", "ProcessInterrupts", "DeadLockReport"];
 
-/// The SQLSTATEs for a name that is malformed, undefined or ambiguous. The name can be row data, because a cast or a function
-/// can look up a column's value, as in `(payload ->> 'language')::regconfig`.
+/// The SQLSTATEs for a name that is malformed, undefined or ambiguous. The name can be row data,
+/// because a cast or a function can look up a column's value, as in `(payload ->>
+/// 'language')::regconfig`.
 const NAME_LOOKUP_ERRORS: [&str; 8] =
     ["42601", "42602", "42622", "42703", "42704", "42725", "42883", "42P01"];
 
@@ -27,7 +31,8 @@ const QUOTES: [char; 6] = ['"', '«', '»', '“', '”', '„'];
 const WITHHELD_FIX: &str = "read the error in PostgreSQL's log; the usual causes are a trigger, a constraint, an index expression \
                             and a row filter";
 
-/// The names of error conditions by SQLSTATE prefix. The first match wins, so full codes precede the two-character classes.
+/// The names of error conditions by SQLSTATE prefix. The first match wins, so full codes precede
+/// the two-character classes.
 const CONDITIONS: [(&str, &str); 24] = [
     ("22021", "invalid byte sequence"),
     ("22P02", "invalid text representation"),
@@ -72,7 +77,8 @@ pub struct ServerError<'a> {
     /// The C function in the server that has reported the error.
     pub routine: Option<&'a str>,
     pub is_fatal: bool,
-    /// Whether the error has a position in the statement's text, which means that the parser has raised it.
+    /// Whether the error has a position in the statement's text, which means that the parser has
+    /// raised it.
     pub has_position: bool,
     /// The SQL that failed. `None` for a login, and for the replication protocol.
     pub statement: Option<&'a str>,
@@ -123,58 +129,71 @@ impl<'a> ServerError<'a> {
         }
     }
 
-    /// Returns the outermost frame that belongs to a trigger or another function of the application.
+    /// Returns the outermost frame that belongs to a trigger or another function of the
+    /// application.
     fn application_function(&self) -> Option<&'a str> {
         self.possible_application_frames().rfind(|line| is_function_frame(line))
     }
 
-    /// The context lines that may name a function of the application, in any procedural language. Such a line may instead quote row data
-    /// that happens to contain `PL/`. It is therefore enough reason to withhold the message, but must not be shown itself.
+    /// The context lines that may name a function of the application, in any procedural language.
+    /// Such a line may instead quote row data that happens to contain `PL/`. It is therefore
+    /// enough reason to withhold the message, but must not be shown itself.
     fn possible_application_frames(&self) -> impl DoubleEndedIterator<Item = &'a str> {
         let lines = self.context.unwrap_or_default().lines();
         lines.filter(|line| line.contains("PL/") && !is_own_frame(line))
     }
 
-    /// Decides how much of this error can be shown. The first matching rule applies, and an unknown SQLSTATE is withheld.
+    /// Decides how much of this error can be shown. The first matching rule applies, and an unknown
+    /// SQLSTATE is withheld.
     fn disclosure(&self, doing: &str) -> Disclosure {
         let routine = self.routine.unwrap_or_default();
         let may_be_from_application = self.possible_application_frames().next().is_some();
         let class = self.sqlstate.get(..2).unwrap_or_default();
         let is_safe = match (class, self.sqlstate) {
-            // A function of the application can raise any SQLSTATE with any text. Its error is safe only if it comes from a server routine
-            // that never quotes data.
+            // A function of the application can raise any SQLSTATE with any text. Its error is safe
+            // only if it comes from a server routine that never quotes data.
             _ if may_be_from_application => ROUTINES_WITHOUT_DATA.contains(&routine),
-            // A fatal error is about the connection. `exec_stmt_raise` runs PL/pgSQL's `RAISE`, which must come from the relay's own code
-            // here, because the previous rule has handled the application's functions.
+            // A fatal error is about the connection. `exec_stmt_raise` runs PL/pgSQL's `RAISE`,
+            // which must come from the relay's own code here, because the previous rule
+            // has handled the application's functions.
             _ if self.is_fatal || routine == "exec_stmt_raise" => true,
-            // These are violations of cardinality, a constraint, a triggered change or a check option. The message names the
-            // constraint, and only the detail has the values.
+            // These are violations of cardinality, a constraint, a triggered change or a check
+            // option. The message names the constraint, and only the detail has the
+            // values.
             ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
-            // A syntax or access error is about the statement itself, unless a name was looked up during execution.
+            // A syntax or access error is about the statement itself, unless a name was looked up
+            // during execution.
             ("42", code) if self.has_position || !NAME_LOOKUP_ERRORS.contains(&code) => true,
-            // An error without a statement comes from a login or from replication. The only expression that sees rows there is a
-            // publication's row filter, which cannot look up a value as a name. An unsupported feature (0A), an unknown database (3D),
-            // schema (3F) or object (42) and an internal error (XX) are therefore safe. A row filter can parse a value, however, and a
-            // syntax error (42601) would quote that value.
+            // An error without a statement comes from a login or from replication. The only
+            // expression that sees rows there is a publication's row filter, which
+            // cannot look up a value as a name. An unsupported feature (0A), an unknown database
+            // (3D), schema (3F) or object (42) and an internal error (XX) are therefore
+            // safe. A row filter can parse a value, however, and a syntax error (42601)
+            // would quote that value.
             ("0A" | "3D" | "3F" | "42" | "XX", code) if self.statement.is_none() => {
                 code != "42601" || self.quotes_only_known_names(doing)
             }
-            // A name lookup has failed during execution, so the name may come from a row. Only quoted text can be compared with the known
-            // names, so a message without quotes is withheld.
+            // A name lookup has failed during execution, so the name may come from a row. Only
+            // quoted text can be compared with the known names, so a message without
+            // quotes is withheld.
             ("42", _) => self.message.contains(QUOTES) && self.quotes_only_known_names(doing),
-            // These may quote a value too. Class 54 is an exceeded program limit, and 22023 an invalid parameter value.
+            // These may quote a value too. Class 54 is an exceeded program limit, and 22023 an
+            // invalid parameter value.
             ("0A" | "3D" | "3F" | "54", _) | (_, "22023") => self.quotes_only_known_names(doing),
             // An extension that sets no SQLSTATE gets this one, so the text could be anything.
             (_, "XX000") => false,
-            // These are notices, and errors about connections, transactions, prepared statements, logins, dependencies and cursors.
+            // These are notices, and errors about connections, transactions, prepared statements,
+            // logins, dependencies and cursors.
             ("00" | "01" | "08" | "25" | "26" | "28" | "2B" | "2D" | "34" | "3B", _) => true,
-            // These are rollbacks, exhausted resources, object states, shutdowns, system errors, old snapshots and corruption.
+            // These are rollbacks, exhausted resources, object states, shutdowns, system errors,
+            // old snapshots and corruption.
             _ => ["40", "53", "55", "57", "58", "72", "XX"].contains(&class),
         };
         if is_safe { Disclosure::Everything } else { Disclosure::Nothing }
     }
 
-    /// Returns whether everything that the error has in quotes occurs in `doing` or in the statement, and so is not row data.
+    /// Returns whether everything that the error has in quotes occurs in `doing` or in the
+    /// statement, and so is not row data.
     fn quotes_only_known_names(&self, doing: &str) -> bool {
         let texts = [Some(self.message), self.detail, self.hint].into_iter().flatten();
         // After a split at the quotation marks, every second piece is a quoted one.
@@ -189,10 +208,11 @@ fn is_own_frame(line: &str) -> bool {
     OWN_FUNCTIONS.iter().any(|name| line.contains(name))
 }
 
-/// Whether a context line describes a function, and does not merely quote data that mentions a language.
+/// Whether a context line describes a function, and does not merely quote data that mentions a
+/// language.
 ///
-/// Translations put words before the language's name. Data follows a line number or a quotation mark, as in
-/// `JSON data, line 1: …` and `SQL statement "…"`.
+/// Translations put words before the language's name. Data follows a line number or a quotation
+/// mark, as in `JSON data, line 1: …` and `SQL statement "…"`.
 fn is_function_frame(line: &str) -> bool {
     let introduces_data = |c: char| c.is_ascii_digit() || QUOTES.contains(&c);
     let before_data = line.split(introduces_data).next().unwrap_or_default();
@@ -204,7 +224,8 @@ mod tests {
     use super::Disclosure::{Everything, MessageOnly, Nothing};
     use super::*;
 
-    // In these tests, `alice` stands for row data, which must not be shown. The argument `""` is an empty `doing`.
+    // In these tests, `alice` stands for row data, which must not be shown. The argument `""` is an
+    // empty `doing`.
 
     const APPLICATION_TRIGGER_FRAME: &str = "PL/pgSQL function audit() line 3 at RAISE";
     const OWN_DO_BLOCK_FRAME: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";
@@ -216,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_message_is_shown_only_if_it_cannot_quote_a_row() {
-        // Each case has the expected disclosure for an SQL statement, and then for the replication stream.
+        // Each case has the expected disclosure for an SQL statement, and then for the replication
+        // stream.
         for (sqlstate, message, in_sql, in_stream) in [
             ("22P02", r#"invalid input syntax for type uuid: "alice""#, Nothing, Nothing),
             ("22023", r#"time zone "alice" not recognized"#, Nothing, Nothing),

@@ -14,7 +14,8 @@ use crate::primitives::failure::{Failure, FailureClass};
 const WRONG_PASSWORD: &str = "28P01";
 
 impl Settings {
-    /// Returns whether `target_session_attrs` restricts the server's role, so that it must be queried after the login.
+    /// Returns whether `target_session_attrs` restricts the server's role, so that it must be
+    /// queried after the login.
     pub fn needs_role_check(&self) -> bool {
         self.target != RequiredRole::Any
     }
@@ -25,10 +26,11 @@ impl Settings {
             && matches!(self.target, RequiredRole::Primary | RequiredRole::ReadWrite)
     }
 
-    /// Returns settings for connecting to each server except that of the last login, which is the last known primary. The result is empty
-    /// unless [`Self::follows_primary`] holds.
+    /// Returns settings for connecting to each server except that of the last login, which is the
+    /// last known primary. The result is empty unless [`Self::follows_primary`] holds.
     ///
-    /// Each result accepts a server in any role. It has its own login history, so that a login to a standby is not mistaken for a failover.
+    /// Each result accepts a server in any role. It has its own login history, so that a login to a
+    /// standby is not mistaken for a failover.
     pub fn other_servers(&self) -> Vec<Self> {
         if !self.follows_primary() {
             return Vec::new();
@@ -42,7 +44,8 @@ impl Settings {
         others.map(separate_settings).collect()
     }
 
-    /// Returns a copy of the settings that names only this server. TLS is disabled for a Unix socket.
+    /// Returns a copy of the settings that names only this server. TLS is disabled for a Unix
+    /// socket.
     fn for_single_server(&self, host: &Host, port: u16, target: RequiredRole) -> Self {
         let encryption = match host {
             Host::Tcp(_) => self.encryption.clone(),
@@ -58,9 +61,11 @@ impl Settings {
         }
     }
 
-    /// Fails unless the server matches `target_session_attrs`. The failure is transient, because a failover can change the role.
+    /// Fails unless the server matches `target_session_attrs`. The failure is transient, because a
+    /// failover can change the role.
     ///
-    /// The arguments are the server's `pg_is_in_recovery()` and `default_transaction_read_only`, as text.
+    /// The arguments are the server's `pg_is_in_recovery()` and `default_transaction_read_only`, as
+    /// text.
     pub fn check_server_role(
         &self,
         is_standby: Option<&str>,
@@ -77,7 +82,8 @@ impl Settings {
     }
 }
 
-/// The servers of one attempt to connect: the last known primary, and then the others in their order.
+/// The servers of one attempt to connect: the last known primary, and then the others in their
+/// order.
 #[derive(Debug)]
 pub struct Servers {
     /// The settings of each untried server, in reverse order, so that `pop` yields the next one.
@@ -105,7 +111,8 @@ impl Servers {
         if settings.follows_primary()
             && let Some(last_primary) = settings.history.last_server()
         {
-            // The sort is stable and `false` comes first, so this only moves the last primary to the front.
+            // The sort is stable and `false` comes first, so this only moves the last primary to
+            // the front.
             untried.sort_by_key(|server| (server.host.clone(), server.port) != last_primary);
         }
         untried.reverse();
@@ -125,7 +132,8 @@ impl Servers {
         server.history.record_login((server.host.clone(), server.port));
     }
 
-    /// Returns the settings of the next server, with its password. If none is left, returns the combined failure of all servers.
+    /// Returns the settings of the next server, with its password. If none is left, returns the
+    /// combined failure of all servers.
     pub fn try_next(&mut self) -> Result<Settings, Failure> {
         let mut server = self.untried.pop().ok_or_else(|| self.combined_failure())?;
         server.password = server.iam_token().or(server.password);
@@ -135,8 +143,9 @@ impl Servers {
         Ok(server)
     }
 
-    /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
-    /// fix, such as a wrong password, is not hidden by trying the next server.
+    /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a
+    /// failure that an operator must fix, such as a wrong password, is not hidden by trying the
+    /// next server.
     pub fn record_failure(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
         // A password may be rejected briefly while it is rotated, so that failure is retried.
         let can_password_change = server
@@ -173,15 +182,17 @@ impl Servers {
 
     /// Chooses the SQLSTATE of the combined failure.
     ///
-    /// Callers close their existing connections if that code reports a shutdown. It must therefore come from the server of the last login,
-    /// which has those connections, and not from a standby that happens to be restarting.
+    /// Callers close their existing connections if that code reports a shutdown. It must therefore
+    /// come from the server of the last login, which has those connections, and not from a
+    /// standby that happens to be restarting.
     fn deciding_code(&self) -> Option<&str> {
         let of_last_used =
             self.failures.iter().find(|(name, _)| Some(name) == self.last_used.as_ref());
         if let Some((_, failure)) = of_last_used {
             return failure.error_code();
         }
-        // Rejecting a standby for its role produces no SQLSTATE, so if there is just one code, it is the primary's.
+        // Rejecting a standby for its role produces no SQLSTATE, so if there is just one code, it
+        // is the primary's.
         let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.error_code());
         match (codes.next(), codes.next()) {
             (Some(code), None) => Some(code),
@@ -215,7 +226,8 @@ mod tests {
     fn only_the_last_used_server_can_report_a_shutdown() {
         let settings = Settings::parse("postgres://u@a:1,b:2/d", /* password */ None).unwrap();
         settings.history.record_login((Host::Tcp("a".into()), 1));
-        // 57P03 is the SQLSTATE of a shutdown, and 53300 that of too many connections. The server `a` is the primary, and is tried first.
+        // 57P03 is the SQLSTATE of a shutdown, and 53300 that of too many connections. The server
+        // `a` is the primary, and is tried first.
         let stopping = Failure::transient("stopping").code("57P03");
         let full = Failure::transient("full").code("53300");
         let silent = Failure::transient("timed out");

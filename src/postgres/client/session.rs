@@ -3,12 +3,14 @@
 //! Every request has a client-side deadline, after which the connection is closed. Failures are
 //! classified by SQLSTATE.
 //!
-//! A connection pooler may run each transaction on a different server session. This has two consequences:
+//! A connection pooler may run each transaction on a different server session. This has two
+//! consequences:
 //!
-//! - Statements are unnamed unless the caller prepares them. Another server session would not know a statement's name, or would know it
-//!   for another client's statement. An unnamed statement also takes only one round trip instead of three.
-//! - A session that may be pooled starts each transaction with a *preamble*: the statements that set its
-//!   [parameters](super::parameters). They are sent in the same round trip as the query.
+//! - Statements are unnamed unless the caller prepares them. Another server session would not know
+//!   a statement's name, or would know it for another client's statement. An unnamed statement also
+//!   takes only one round trip instead of three.
+//! - A session that may be pooled starts each transaction with a *preamble*: the statements that
+//!   set its [parameters](super::parameters). They are sent in the same round trip as the query.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -52,8 +54,8 @@ pub struct SqlSession {
     closed: watch::Sender<Option<Failure>>,
     /// Tracks the server's statement timeouts, from which the client's deadlines are derived.
     deadline: Deadline,
-    /// The settings that list all servers, with which a slow query looks for a new primary. This is
-    /// `None` unless [`Settings::follows_primary`] holds.
+    /// The settings that list all servers, with which a slow query looks for a new primary. This
+    /// is `None` unless [`Settings::follows_primary`] holds.
     cluster: Option<Box<Settings>>,
     /// The statements that start each transaction, if the session may be pooled.
     preamble: Option<String>,
@@ -101,8 +103,8 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) { None } else { self.preamble.as_deref() }
     }
 
-    /// Prefixes `sql` with the preamble, if it is due, and with the statements that apply `limits`. The result is for the simple
-    /// query protocol, in which one message is one transaction.
+    /// Prefixes `sql` with the preamble, if it is due, and with the statements that apply `limits`.
+    /// The result is for the simple query protocol, in which one message is one transaction.
     fn prefix_settings<'a>(&self, limits: Limits, sql: &'a str) -> Cow<'a, str> {
         let preamble = self.due_preamble().unwrap_or_default();
         let settings = limits.local_sql();
@@ -112,7 +114,8 @@ impl SqlSession {
         format!("{preamble}{settings}{sql}").into()
     }
 
-    /// Returns how long to wait for a statement. In an open transaction, it also records `limits`, which later statements inherit.
+    /// Returns how long to wait for a statement. In an open transaction, it also records `limits`,
+    /// which later statements inherit.
     fn deadline_for(&self, limits: Limits) -> Duration {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             self.deadline.on_set_for_transaction(limits);
@@ -128,14 +131,16 @@ impl SqlSession {
         self.run_extended_after(self.due_preamble(), query)
     }
 
-    /// Runs `query`. If there is a `preamble`, three requests are pipelined: `BEGIN` with the preamble, the query, and `COMMIT`. The first
-    /// poll of the future queues all three, so dropping the future cannot leave a transaction open.
+    /// Runs `query`. If there is a `preamble`, three requests are pipelined: `BEGIN` with the
+    /// preamble, the query, and `COMMIT`. The first poll of the future queues all three, so
+    /// dropping the future cannot leave a transaction open.
     fn run_extended_after<T>(
         &self,
         preamble: Option<&str>,
         query: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Error>> {
-        // The future is boxed, because it would otherwise enlarge the future of nearly every caller.
+        // The future is boxed, because it would otherwise enlarge the future of nearly every
+        // caller.
         Box::pin(async move {
             let Some(preamble) = preamble else { return query.await };
             let begin = format!("BEGIN; {preamble}");
@@ -149,11 +154,13 @@ impl SqlSession {
         })
     }
 
-    /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
+    /// Makes the session on `server` end once another server of `cluster` is found to be the
+    /// primary.
     pub(super) fn close_on_failover(mut self, cluster: &Settings, server: &Settings) -> Self {
         if cluster.follows_primary() {
-            // All connections with these settings record their logins in one `history`. They accept only a primary, so a login to
-            // another address means that `server` has lost that role.
+            // All connections with these settings record their logins in one `history`. They accept
+            // only a primary, so a login to another address means that `server` has
+            // lost that role.
             let history = cluster.history.clone();
             let closed = self.closed.clone();
             let address = (server.host.clone(), server.port);
@@ -184,8 +191,9 @@ impl SqlSession {
 
     /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`.
     ///
-    /// This function does not send `sql`, and uses it only to keep row data out of a server error. A name that occurs in the statement is
-    /// known not to be row data, so the error's message may show it.
+    /// This function does not send `sql`, and uses it only to keep row data out of a server error.
+    /// A name that occurs in the statement is known not to be row data, so the error's message
+    /// may show it.
     async fn await_response_within<T>(
         &self,
         doing: &str,
@@ -217,8 +225,8 @@ impl SqlSession {
             }
         };
 
-        // "Connection closed" says little, so prefer a reason that the client has recorded, such as a failover. Unlike the server's
-        // reasons, those have no SQLSTATE.
+        // "Connection closed" says little, so prefer a reason that the client has recorded, such as
+        // a failover. Unlike the server's reasons, those have no SQLSTATE.
         let close_reason = self.closed.borrow().clone();
         match close_reason {
             Some(reason) if error.is_closed() && reason.error_code().is_none() => {
@@ -228,8 +236,8 @@ impl SqlSession {
         }
     }
 
-    /// Fails unless the server matches `target_session_attrs`. Call this before the session's parameters are set, because they
-    /// override `default_transaction_read_only`.
+    /// Fails unless the server matches `target_session_attrs`. Call this before the session's
+    /// parameters are set, because they override `default_transaction_read_only`.
     pub(super) async fn check_server_role(
         &self,
         doing: &str,
@@ -249,8 +257,8 @@ impl SqlSession {
         self.closed.borrow().is_some()
     }
 
-    /// Waits until the connection ends, and returns the reason. That has a SQLSTATE if the server sent an error before closing,
-    /// as it does at a shutdown. This method is cancel safe.
+    /// Waits until the connection ends, and returns the reason. That has a SQLSTATE if the server
+    /// sent an error before closing, as it does at a shutdown. This method is cancel safe.
     pub async fn closed(&self) -> Failure {
         let mut closed = self.closed.subscribe();
         match closed.wait_for(Option::is_some).await.as_deref() {
@@ -271,8 +279,9 @@ impl SqlSession {
         self.await_response(doing, sql, rows).await
     }
 
-    /// Like [`query`](Self::query), but an `ORDER BY` follows an index wherever one has that order. With outdated statistics, the
-    /// planner would otherwise sort all remaining rows for each page. An open transaction keeps its own planner settings.
+    /// Like [`query`](Self::query), but an `ORDER BY` follows an index wherever one has that order.
+    /// With outdated statistics, the planner would otherwise sort all remaining rows for each
+    /// page. An open transaction keeps its own planner settings.
     pub async fn query_in_index_order(
         &self,
         doing: &str,
@@ -282,7 +291,8 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             return self.query(doing, sql, parameters).await;
         }
-        // With an empty statement, this returns only the settings: the preamble, and `enable_sort = off`.
+        // With an empty statement, this returns only the settings: the preamble, and `enable_sort =
+        // off`.
         let preamble = self.prefix_settings(Limits::INHERITED.with(QuerySetting::NoSort), "");
         let parameters = with_inferred_types(parameters);
         let rows =
@@ -312,7 +322,8 @@ impl SqlSession {
         self.await_response(doing, sql, row).await
     }
 
-    /// Runs `sql`, and deserializes each row from JSON into a `T`, whose fields have the names of the columns.
+    /// Runs `sql`, and deserializes each row from JSON into a `T`, whose fields have the names of
+    /// the columns.
     pub async fn read<T: DeserializeOwned>(
         &self,
         doing: &str,
@@ -332,7 +343,8 @@ impl SqlSession {
             .map_err(|error| unexpected_result(doing).cause(error))
     }
 
-    /// Runs `sql` under `limits` in one round trip, and deserializes each row like [`read`](Self::read). It takes no query parameters.
+    /// Runs `sql` under `limits` in one round trip, and deserializes each row like
+    /// [`read`](Self::read). It takes no query parameters.
     ///
     /// `sql` becomes a subquery, so it cannot contain a data-modifying CTE. Values of the types
     /// `oid`, `xid`, `xid8` and `pg_lsn` arrive as strings.
@@ -367,7 +379,8 @@ impl SqlSession {
         Ok(!rows.is_empty())
     }
 
-    /// Runs one or more statements as one transaction, and returns the rows of all of them with their values in text format.
+    /// Runs one or more statements as one transaction, and returns the rows of all of them with
+    /// their values in text format.
     pub async fn query_text_rows(
         &self,
         doing: &str,
@@ -386,7 +399,8 @@ impl SqlSession {
         Ok(answer.into_iter().filter_map(as_row).collect())
     }
 
-    /// Runs `sql` like [`query_text_rows`](Self::query_text_rows), but passes each row to `on_row` instead of collecting them.
+    /// Runs `sql` like [`query_text_rows`](Self::query_text_rows), but passes each row to `on_row`
+    /// instead of collecting them.
     pub async fn for_each_text_row(
         &self,
         doing: &str,
@@ -410,8 +424,9 @@ impl SqlSession {
         Ok(())
     }
 
-    /// Counts the rows of `sql` that arrive before one that the server cannot send, as with an invalid encoding. Returns `None` if
-    /// all rows arrive. An error that a retry could avoid, such as a lost connection, is returned as a failure.
+    /// Counts the rows of `sql` that arrive before one that the server cannot send, as with an
+    /// invalid encoding. Returns `None` if all rows arrive. An error that a retry could avoid,
+    /// such as a lost connection, is returned as a failure.
     pub async fn count_rows_before_error(
         &self,
         doing: &str,
@@ -447,19 +462,22 @@ impl SqlSession {
         self.await_response_within(doing, sql, deadline, self.client.batch_execute(&script)).await
     }
 
-    /// Applies `limits` to all later statements. Do not call this behind a pooler, where they would affect other clients.
+    /// Applies `limits` to all later statements. Do not call this behind a pooler, where they would
+    /// affect other clients.
     pub async fn set_limits(&self, doing: &str, limits: Limits) -> Result<(), Failure> {
         self.deadline.on_set_for_session(limits);
         self.batch(doing, &limits.session_sql()).await
     }
 
-    /// Runs a statement that PostgreSQL rejects inside a transaction, and waits as long as it takes. No preamble can precede it,
-    /// so behind a pooler it runs with whatever parameters the server session has.
+    /// Runs a statement that PostgreSQL rejects inside a transaction, and waits as long as it
+    /// takes. No preamble can precede it, so behind a pooler it runs with whatever parameters
+    /// the server session has.
     pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.await_response_within(doing, sql, UNLIMITED_WAIT, self.client.batch_execute(sql)).await
     }
 
-    /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
+    /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it
+    /// back.
     pub async fn begin(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
         let begin = format!("BEGIN; {}", self.prefix_settings(limits, sql));
         self.deadline.on_set_for_transaction(limits);
@@ -494,7 +512,8 @@ impl SqlSession {
         statement: &(impl ToStatement + ?Sized),
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        // A prepared statement's text is not available here. It would only serve to redact an error.
+        // A prepared statement's text is not available here. It would only serve to redact an
+        // error.
         let unknown_sql = "";
         self.await_response(doing, unknown_sql, self.client.query_one(statement, parameters)).await
     }
@@ -508,7 +527,8 @@ fn unexpected_result(doing: &str) -> Failure {
     Failure::definite(format!("{doing}: unexpected query result"))
 }
 
-/// Closes the connection by recording the reason. If it is closed already, the first reason is kept.
+/// Closes the connection by recording the reason. If it is closed already, the first reason is
+/// kept.
 fn close(closed: &watch::Sender<Option<Failure>>, why: Failure) {
     debug!(%why, "session ended");
     closed.send_if_modified(|reason| {

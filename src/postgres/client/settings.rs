@@ -1,4 +1,5 @@
-//! Builds the validated connection [`Settings`] from a connection string, libpq's environment variables and its files.
+//! Builds the validated connection [`Settings`] from a connection string, libpq's environment
+//! variables and its files.
 //!
 //! The keys have libpq's meaning. No error quotes a part of the string that could be a password.
 
@@ -28,7 +29,8 @@ use warnings::Warnings;
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the PostgreSQL servers are, and how to log in to them. SQL and replication connections use the same settings.
+/// Where the PostgreSQL servers are, and how to log in to them. SQL and replication connections use
+/// the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub host: Host,
@@ -36,18 +38,21 @@ pub struct Settings {
     pub port: u16,
     /// The hosts and ports to try after `host`, in this order.
     pub other_hosts: Vec<(Host, u16)>,
-    /// The role that a server must have (`target_session_attrs`). Servers in another role are skipped.
+    /// The role that a server must have (`target_session_attrs`). Servers in another role are
+    /// skipped.
     pub target: RequiredRole,
     pub user: String,
     pub password: Option<Secret>,
     /// The file in which to look up the password if none is given. `None` means `~/.pgpass`.
     pub passfile: Option<PathBuf>,
-    /// The source from which each new connection fetches its password, such as a file or a command. It overrides `password`.
+    /// The source from which each new connection fetches its password, such as a file or a
+    /// command. It overrides `password`.
     pub password_source: Option<PasswordSource>,
     pub dbname: String,
     /// The time limit for connecting to one server, including DNS, TCP, TLS and the login.
     pub connect_timeout: Duration,
-    /// The `application_name` of SQL connections, if the user overrides the one that the relay would choose.
+    /// The `application_name` of SQL connections, if the user overrides the one that the relay
+    /// would choose.
     pub application_name: Option<String>,
     /// The startup options of each connection, in the form `-c name=value`.
     pub options: Option<String>,
@@ -56,7 +61,8 @@ pub struct Settings {
     pub keepalive: Keepalive,
     /// Warnings about these settings, which are logged at the first login.
     pub warnings: Warnings,
-    /// Whether a pooler is allowed between the relay and the server, so that each transaction may get another server session.
+    /// Whether a pooler is allowed between the relay and the server, so that each transaction may
+    /// get another server session.
     pub may_be_pooled: bool,
     /// The outcome of recent logins, which all clones of these settings share.
     pub history: super::history::LoginHistory,
@@ -76,7 +82,8 @@ impl Settings {
         let url = config.source.url.expose();
         let separate_password = None;
         let settings = Self::parse(url, separate_password).map_err(|failure| {
-            // The user probably wrote a shell variable such as `$DATABASE_URL`, which the configuration does not expand.
+            // The user probably wrote a shell variable such as `$DATABASE_URL`, which the
+            // configuration does not expand.
             if url.starts_with('$') {
                 return failure.fix("write `${env:NAME}` for an environment variable");
             }
@@ -88,19 +95,22 @@ impl Settings {
         Ok(Self { may_be_pooled, password_source, ..settings })
     }
 
-    /// Reads a connection string of libpq or another driver; `password`, if given, replaces the string's own.
+    /// Reads a connection string of libpq or another driver; `password`, if given, replaces the
+    /// string's own.
     ///
-    /// A failure is of class `Configuration`, and names the key at fault but never any part of the string
-    /// that may be secret.
+    /// A failure is of class `Configuration`, and names the key at fault but never any part of the
+    /// string that may be secret.
     pub fn parse(text: &str, password: Option<&Secret>) -> Result<Self, Failure> {
         Self::parse_with_environment(text, password, &|name| {
-            // As in libpq, the home directory comes from the system's user database if `HOME` is unset.
+            // As in libpq, the home directory comes from the system's user database if `HOME` is
+            // unset.
             let value = if name == "HOME" { env::home_dir()?.into() } else { env::var_os(name)? };
             Some(value.to_string_lossy().into_owned())
         })
     }
 
-    /// Parses like [`parse`](Self::parse), but looks up environment variables with the function `environment`.
+    /// Parses like [`parse`](Self::parse), but looks up environment variables with the function
+    /// `environment`.
     pub fn parse_with_environment(
         text: &str,
         password: Option<&Secret>,
@@ -113,7 +123,8 @@ impl Settings {
             return Err(keys::unknown_key_failure(key, is_printable));
         }
 
-        // Apply the defaults twice: first to find the environment variables that the relay cannot honor, and then without them.
+        // Apply the defaults twice: first to find the environment variables that the relay cannot
+        // honor, and then without them.
         let unfiltered =
             defaults::with_defaults(explicit.clone(), environment)?.into_iter().collect();
         let ignored_variables = environment::unusable_variables(&unfiltered, environment);
@@ -175,7 +186,8 @@ impl Settings {
     }
 }
 
-/// Pairs the comma-separated hosts with the comma-separated ports. There must be one port per host, or one for all hosts.
+/// Pairs the comma-separated hosts with the comma-separated ports. There must be one port per host,
+/// or one for all hosts.
 fn parse_servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     let ports = ports.split(',').map(parse_port).collect::<Result<Vec<_>, _>>()?;
     let hosts: Vec<_> = host.split(',').collect();
@@ -195,7 +207,8 @@ fn parse_servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     hosts.into_iter().zip(ports.into_iter().cycle()).map(server).collect()
 }
 
-/// Parses a port. The error does not quote the value, which is part of the password if that has an unescaped `/`.
+/// Parses a port. The error does not quote the value, which is part of the password if that has an
+/// unescaped `/`.
 fn parse_port(value: &str) -> Result<u16, Failure> {
     if value.is_empty() {
         return Ok(DEFAULT_PORT);
@@ -207,8 +220,8 @@ fn parse_port(value: &str) -> Result<u16, Failure> {
         .ok_or_else(|| Failure::configuration("`port` must be a number from 1 to 65535"))
 }
 
-/// Parses `connect_timeout`, in seconds. For libpq, zero or less means no limit. The relay would then wait forever for a frozen
-/// server, so it uses its default instead.
+/// Parses `connect_timeout`, in seconds. For libpq, zero or less means no limit. The relay would
+/// then wait forever for a frozen server, so it uses its default instead.
 fn parse_connect_timeout(value: &str) -> Result<Duration, Failure> {
     // An `i32` has libpq's range, and cannot overflow when it is added to the current time.
     match value.parse::<i32>() {
@@ -229,7 +242,8 @@ mod tests {
         Settings::parse_with_environment(text, None, &|_| None).unwrap()
     }
 
-    /// Asserts that `text` fails with `expected` in the message or the fix, and that the secret `hush` appears in neither.
+    /// Asserts that `text` fails with `expected` in the message or the fix, and that the secret
+    /// `hush` appears in neither.
     #[track_caller]
     fn assert_rejected(text: &str, expected: &str) {
         let failure = Settings::parse_with_environment(text, None, &|_| None).unwrap_err();
@@ -306,12 +320,14 @@ mod tests {
         assert_rejected("host=a,,c user=u", "`host` contains an empty entry");
     }
 
-    /// The manual has a table whose rows list libpq's keys, and then whether they are supported. That table must match the lists of keys
-    /// that the relay implements (`HONORED`), accepts without effect (`HARMLESS`, with their allowed values) and rejects (`UNSUPPORTED`).
+    /// The manual has a table whose rows list libpq's keys, and then whether they are supported.
+    /// That table must match the lists of keys that the relay implements (`HONORED`), accepts
+    /// without effect (`HARMLESS`, with their allowed values) and rejects (`UNSUPPORTED`).
     #[test]
     fn the_documentation_says_which_keys_are_supported() {
         let page = include_str!("../../../docs/connection-strings.md");
-        // A row looks like "| `key1`, `key2` | yes …". It is split into its keys and the rest, which begins with the answer.
+        // A row looks like "| `key1`, `key2` | yes …". It is split into its keys and the rest,
+        // which begins with the answer.
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let keys_documented_as = |answer: &str| {
             let rows = rows.clone().filter(|(_, rest)| rest.starts_with(answer));

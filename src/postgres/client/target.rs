@@ -1,9 +1,10 @@
-//! Implements libpq's `target_session_attrs`, which says what role a server must have. A connection skips the servers in its
-//! host list that have another role.
+//! Implements libpq's `target_session_attrs`, which says what role a server must have. A connection
+//! skips the servers in its host list that have another role.
 
 use crate::primitives::failure::Failure;
 
-/// Returns two text columns: whether the server is a standby (`true`), and whether it is read-only by default (`on`).
+/// Returns two text columns: whether the server is a standby (`true`), and whether it is read-only
+/// by default (`on`).
 pub const SERVER_ROLE_SQL: &str = "\
 SELECT pg_catalog.pg_is_in_recovery()::text, pg_catalog.current_setting('default_transaction_read_only')";
 

@@ -1,11 +1,12 @@
-//! Sets up and verifies TLS connections to PostgreSQL. It follows libpq and also uses OpenSSL, so that both accept the same
-//! servers.
+//! Sets up and verifies TLS connections to PostgreSQL. It follows libpq and also uses OpenSSL, so
+//! that both accept the same servers.
 //!
-//! This module does no socket I/O, so that the asynchronous SQL connections and the blocking replication connections can
-//! share it.
+//! This module does no socket I/O, so that the asynchronous SQL connections and the blocking
+//! replication connections can share it.
 //!
-//! `context` builds the OpenSSL context. `chain` verifies the server's certificate chain, and `name` its host name. `failures` turns TLS
-//! errors into failures with a fix, and `fallback` decides whether to try again with the other choice of encryption.
+//! `context` builds the OpenSSL context. `chain` verifies the server's certificate chain, and
+//! `name` its host name. `failures` turns TLS errors into failures with a fix, and `fallback`
+//! decides whether to try again with the other choice of encryption.
 
 mod chain;
 mod context;
@@ -35,8 +36,8 @@ pub fn should_request(settings: &Settings) -> bool {
     !matches!(settings.encryption.mode, SslMode::Disable | SslMode::Allow)
 }
 
-/// Interprets the server's `answer` to an SSLRequest (PostgreSQL manual, "SSL Session Encryption"). Returns `true` if the
-/// handshake follows, and `false` if the connection continues in plaintext.
+/// Interprets the server's `answer` to an SSLRequest (PostgreSQL manual, "SSL Session Encryption").
+/// Returns `true` if the handshake follows, and `false` if the connection continues in plaintext.
 pub fn is_request_accepted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
     let host = &settings.host;
     match answer {
@@ -50,25 +51,27 @@ pub fn is_request_accepted(settings: &Settings, answer: u8) -> Result<bool, Fail
     }
 }
 
-/// Creates the OpenSSL session for one handshake. This reads the certificates, the key and the revocation lists from disk.
+/// Creates the OpenSSL session for one handshake. This reads the certificates, the key and the
+/// revocation lists from disk.
 pub fn new_session(settings: &Settings) -> Result<Ssl, Failure> {
     let context = context::build(&settings.encryption)?;
     let mut session = Ssl::new(&context).map_err(failures::initialization_failure)?;
     let host = settings.host.to_string();
-    // The server name (SNI) must not be an IP address or end in a dot (RFC 6066), and a NUL would make `openssl` panic.
+    // The server name (SNI) must not be an IP address or end in a dot (RFC 6066), and a NUL would
+    // make `openssl` panic.
     if settings.encryption.sends_sni && !is_ip_address(&host) && !host.contains('\0') {
         session
             .set_hostname(host.trim_end_matches('.'))
             .map_err(failures::initialization_failure)?;
     }
-    // Clear OpenSSL's per-thread error queue. Even successful calls can leave entries, which would be blamed on another
-    // connection's next read.
+    // Clear OpenSSL's per-thread error queue. Even successful calls can leave entries, which would
+    // be blamed on another connection's next read.
     drop(ErrorStack::get());
     Ok(session)
 }
 
-/// Verifies the ALPN protocol, the certificate chain and the host name, as far as the settings require. Call this after the
-/// handshake, before anything is sent.
+/// Verifies the ALPN protocol, the certificate chain and the host name, as far as the settings
+/// require. Call this after the handshake, before anything is sent.
 pub fn verify_server(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     let host = settings.host.to_string();
     if settings.encryption.is_direct && session.selected_alpn_protocol() != Some(ALPN_PROTOCOL) {
@@ -98,10 +101,11 @@ pub fn verify_server(settings: &Settings, session: &SslRef) -> Result<(), Failur
     ))
 }
 
-/// Returns the `tls-server-end-point` channel binding (RFC 5929), which ties a SCRAM login to the server's certificate.
+/// Returns the `tls-server-end-point` channel binding (RFC 5929), which ties a SCRAM login to the
+/// server's certificate.
 ///
-/// It is the certificate's hash under the algorithm of its signature, with SHA-256 in place of MD5 and SHA-1. The result is
-/// `None` if the signature names no hash algorithm, as with Ed25519.
+/// It is the certificate's hash under the algorithm of its signature, with SHA-256 in place of MD5
+/// and SHA-1. The result is `None` if the signature names no hash algorithm, as with Ed25519.
 pub fn channel_binding_hash(session: &SslRef) -> Option<Vec<u8>> {
     let certificate = session.peer_certificate()?;
     let signature = certificate.signature_algorithm().object().nid();

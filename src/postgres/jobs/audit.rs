@@ -1,10 +1,12 @@
-//! Finds *unaccounted* rows: processed rows whose events have no receipt and are not parked either (docs/audit.md).
+//! Finds *unaccounted* rows: processed rows whose events have no receipt and are not parked either
+//! (docs/audit.md).
 //!
-//! An [`Expectation`] says which rows of a table need a receipt. A [`Comparison`] scans those rows, one range of blocks
-//! at a time, and looks up their receipts. It has three users:
+//! An [`Expectation`] says which rows of a table need a receipt. A [`Comparison`] scans those rows,
+//! one range of blocks at a time, and looks up their receipts. It has three users:
 //!
 //! - Retention compares the rows that it is about to delete.
-//! - A relay's [`Auditor`] compares new rows in the background, and those whose receipts are about to expire.
+//! - A relay's [`Auditor`] compares new rows in the background, and those whose receipts are about
+//!   to expire.
 //! - An operator compares all rows with an [`Audit`].
 //!
 //! A background audit works in periodic *audit rounds*. The submodules share these terms:

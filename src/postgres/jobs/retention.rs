@@ -1,7 +1,7 @@
 //! Deletes old, processed rows from the outbox tables, and creates and drops daily partitions.
 //!
-//! A [`Cleaning`] is one pass over a [`CleanedTable`]. A relay runs such passes in its [`Cleaner`] task, and an operator
-//! with `pgoutbox clean`. A pass has three stages:
+//! A [`Cleaning`] is one pass over a [`CleanedTable`]. A relay runs such passes in its [`Cleaner`]
+//! task, and an operator with `pgoutbox clean`. A pass has three stages:
 //!
 //! 1. `readers` finds the *readers*, the relays that read the table. All of them must have
 //!    processed a row before it is deleted.

@@ -1,5 +1,6 @@
-//! Delivers scheduled events. They wait in a *schedule table* until their `deliver_at` time, when the *mover* task moves
-//! them to the outbox. One transaction inserts and deletes each row, so none is lost or moved twice (guarantee 17).
+//! Delivers scheduled events. They wait in a *schedule table* until their `deliver_at` time, when
+//! the *mover* task moves them to the outbox. One transaction inserts and deletes each row, so none
+//! is lost or moved twice (guarantee 17).
 //!
 //! The move is an anonymous `DO` block, so it runs with the relay's privileges, and no stored
 //! function has to be upgraded with pgoutbox.

@@ -1,22 +1,24 @@
-//! Estimates the *age* of a WAL position: the time since the server's WAL was first seen beyond it. The slot monitor uses
-//! the age of the confirmed position to express the lag in seconds.
+//! Estimates the *age* of a WAL position: the time since the server's WAL was first seen beyond it.
+//! The slot monitor uses the age of the confirmed position to express the lag in seconds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::primitives::lsn::Lsn;
 
-/// The most samples that are kept. Older samples are thinned out, so that even an age of months is accurate to a few percent.
+/// The most samples that are kept. Older samples are thinned out, so that even an age of months is
+/// accurate to a few percent.
 const MAX_SAMPLES: usize = 512;
 
-/// The history of the WAL's end position, back to the oldest unconfirmed WAL. It reads no clock: all times are offsets
-/// from an origin that the caller chooses.
+/// The history of the WAL's end position, back to the oldest unconfirmed WAL. It reads no clock:
+/// all times are offsets from an origin that the caller chooses.
 #[derive(Debug, Default)]
 pub(super) struct WalAges {
     /// The time at which each end position was first seen, in ascending order.
     samples: VecDeque<(Duration, Lsn)>,
-    /// The position of the last sample that was dropped because the relay had confirmed it. For this or a later position, the samples
-    /// show when the WAL passed it. For an earlier position, or while this is `None`, they give only a minimum age.
+    /// The position of the last sample that was dropped because the relay had confirmed it. For
+    /// this or a later position, the samples show when the WAL passed it. For an earlier
+    /// position, or while this is `None`, they give only a minimum age.
     covered_from: Option<Lsn>,
 }
 
@@ -29,8 +31,8 @@ pub(super) enum Age {
 }
 
 impl WalAges {
-    /// Records that the WAL has reached `position`. If the position has moved backward, as after a failover, the history is
-    /// discarded.
+    /// Records that the WAL has reached `position`. If the position has moved backward, as after a
+    /// failover, the history is discarded.
     pub(super) fn add_sample(&mut self, now: Duration, position: Lsn) {
         match self.samples.back() {
             Some((_, last)) if *last == position => return,
@@ -43,9 +45,11 @@ impl WalAges {
         self.samples.push_back((now, position));
     }
 
-    /// Returns the age of the oldest WAL after `confirmed`, or zero if there is none. Drops the samples up to `confirmed`.
+    /// Returns the age of the oldest WAL after `confirmed`, or zero if there is none. Drops the
+    /// samples up to `confirmed`.
     pub(super) fn age_of(&mut self, now: Duration, confirmed: Lsn) -> Age {
-        // The last sample always stays, because `add_sample` needs it to notice that the WAL has moved backward.
+        // The last sample always stays, because `add_sample` needs it to notice that the WAL has
+        // moved backward.
         while self.samples.len() > 1
             && let Some((_, position)) = self.samples.front()
             && *position <= confirmed
@@ -67,8 +71,9 @@ impl WalAges {
         }
     }
 
-    /// Drops the sample whose loss causes the smallest relative error. Without a sample, a position can appear younger by up
-    /// to the gap between the two neighboring samples, which matters less the older the position is.
+    /// Drops the sample whose loss causes the smallest relative error. Without a sample, a position
+    /// can appear younger by up to the gap between the two neighboring samples, which matters
+    /// less the older the position is.
     fn drop_least_useful_sample(&mut self, now: Duration) {
         let samples = self.samples.make_contiguous();
         let relative_error = |window: &[(Duration, Lsn)]| match window {
@@ -127,8 +132,9 @@ mod tests {
         let mut ages = ages(&[(10, 200), (20, 300)]);
         assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(30)));
         assert_eq!(ages.age_of(secs(40), Lsn::new(200)), Age::Known(secs(20)));
-        // Before PostgreSQL 17, a restart of the server can move the confirmed position backward. The previous call has
-        // dropped the sample at 10 s, so the minimum now counts from the one at 20 s.
+        // Before PostgreSQL 17, a restart of the server can move the confirmed position backward.
+        // The previous call has dropped the sample at 10 s, so the minimum now counts from
+        // the one at 20 s.
         assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(20)));
     }
 

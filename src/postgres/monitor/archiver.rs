@@ -1,5 +1,5 @@
-//! Determines how far the server has archived its WAL. The monitor needs that for its forecast, because unarchived WAL
-//! cannot be recycled and can fill the volume.
+//! Determines how far the server has archived its WAL. The monitor needs that for its forecast,
+//! because unarchived WAL cannot be recycled and can fill the volume.
 
 use serde::Deserialize;
 
@@ -8,8 +8,8 @@ use crate::primitives::lsn::Lsn;
 /// A healthy archiver has at most the current segment and the one before it left to archive.
 const MAX_HEALTHY_LAG_SEGMENTS: u64 = 2;
 
-/// A segment's file name has three fields of this many hexadecimal digits: the timeline, the upper 32 bits of the LSN,
-/// and the number of the segment within those 4 GiB.
+/// A segment's file name has three fields of this many hexadecimal digits: the timeline, the upper
+/// 32 bits of the LSN, and the number of the segment within those 4 GiB.
 const NAME_FIELD_DIGITS: usize = 8;
 
 /// The archiver's last attempt, according to `pg_stat_archiver`, which needs no privilege.
@@ -23,7 +23,8 @@ pub(super) struct Archiver {
 }
 
 impl Archiver {
-    /// Returns the start of the unarchived WAL, or `None` if the last attempt was not for a segment.
+    /// Returns the start of the unarchived WAL, or `None` if the last attempt was not for a
+    /// segment.
     pub(super) fn position(&self) -> Option<Lsn> {
         let name = self.file.as_ref().filter(|name| name.len() == 3 * NAME_FIELD_DIGITS)?;
         let field = |index: usize| {

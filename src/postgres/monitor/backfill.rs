@@ -1,5 +1,5 @@
-//! Computes the progress, rate and remaining time of a backfill, for the monitor's report. The row counts come from the
-//! stored state, so standby instances see them and they survive a restart.
+//! Computes the progress, rate and remaining time of a backfill, for the monitor's report. The row
+//! counts come from the stored state, so standby instances see them and they survive a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::primitives::unit::{counted, show_seconds};
 
-/// The rate is averaged over this many samples. A sample is taken only when more rows have been sent.
+/// The rate is averaged over this many samples. A sample is taken only when more rows have been
+/// sent.
 const MAX_RATE_SAMPLES: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -22,7 +23,8 @@ pub struct BackfillProgress {
     pub seconds_left: Option<f64>,
 }
 
-/// How many of a table's rows have been sent, and how many there are to send, once they are counted.
+/// How many of a table's rows have been sent, and how many there are to send, once they are
+/// counted.
 pub(super) type TableProgress = (u64, Option<u64>);
 
 /// Follows one backfill across its tables.
@@ -35,23 +37,26 @@ pub(super) struct BackfillMeter {
 }
 
 impl BackfillMeter {
-    /// Takes the tables whose backfill is `running`, by OID. Returns the overall progress, or `None` without a backfill.
+    /// Takes the tables whose backfill is `running`, by OID. Returns the overall progress, or
+    /// `None` without a backfill.
     ///
-    /// With `awaits_slot`, the relay is catching up by polling before it creates its slot. The backfill then counts as
-    /// running even after its last table has finished.
+    /// With `awaits_slot`, the relay is catching up by polling before it creates its slot. The
+    /// backfill then counts as running even after its last table has finished.
     pub(super) fn update(
         &mut self,
         running: BTreeMap<u32, TableProgress>,
         awaits_slot: bool,
         now: Instant,
     ) -> Option<BackfillProgress> {
-        // With no running table, there is progress to report only if some tables have finished and the slot is yet to be created.
+        // With no running table, there is progress to report only if some tables have finished and
+        // the slot is yet to be created.
         if running.is_empty() && (self.tables.is_empty() || !awaits_slot) {
             *self = Self::default();
             return None;
         }
 
-        // Every known table is first treated as finished. Those that are still running are then overwritten.
+        // Every known table is first treated as finished. Those that are still running are then
+        // overwritten.
         for (done, total) in self.tables.values_mut() {
             let final_count = total.unwrap_or(*done);
             *done = final_count;
@@ -60,7 +65,8 @@ impl BackfillMeter {
         self.tables.extend(running);
 
         let rows_done = self.tables.values().map(|(done, _)| done).sum();
-        // A table can send more rows than were counted. The sum is `None` while any table is not counted.
+        // A table can send more rows than were counted. The sum is `None` while any table is not
+        // counted.
         let rows_total =
             self.tables.values().map(|(done, total)| total.map(|it| it.max(*done))).sum();
         let rows_per_second = self.rate(rows_done, now);
@@ -71,9 +77,11 @@ impl BackfillMeter {
         Some(BackfillProgress { seconds_left, ..progress })
     }
 
-    /// Records that `done` rows have been sent, and returns the rows per second, or `None` if no progress was seen yet.
+    /// Records that `done` rows have been sent, and returns the rows per second, or `None` if no
+    /// progress was seen yet.
     fn rate(&mut self, done: u64, now: Instant) -> Option<f64> {
-        // The number falls if a table's backfill starts again from zero. The earlier samples are then useless.
+        // The number falls if a table's backfill starts again from zero. The earlier samples are
+        // then useless.
         if self.samples.back().is_some_and(|(_, before)| *before > done) {
             self.samples.clear();
         }
@@ -133,12 +141,14 @@ mod tests {
         let awaits_slot = true;
         assert_eq!(progress_at(0, &[], awaits_slot), None);
 
-        // Each entry is `(OID, (rows sent, total rows))`. Table 1 has 100 rows to send, and table 2 is not counted yet.
+        // Each entry is `(OID, (rows sent, total rows))`. Table 1 has 100 rows to send, and table 2
+        // is not counted yet.
         assert_eq!(
             progress_at(0, &[(1, (0, Some(100))), (2, (0, None))], awaits_slot).unwrap(),
             "0 rows done, total not known yet"
         );
-        // Table 1 has finished, and table 2 has sent 50 of 300 rows. That makes 150 rows in 15 s, with 250 to go.
+        // Table 1 has finished, and table 2 has sent 50 of 300 rows. That makes 150 rows in 15 s,
+        // with 250 to go.
         assert_eq!(
             progress_at(15, &[(2, (50, Some(300)))], awaits_slot).unwrap(),
             "150 of 400 rows done, 10 rows/s, about 25s left"

@@ -1,7 +1,8 @@
-//! Finds the configured columns that a migration has renamed or removed, which `status` lists among its problems.
+//! Finds the configured columns that a migration has renamed or removed, which `status` lists among
+//! its problems.
 //!
-//! Describing thousands of tables is expensive. While there is nothing to report, the monitor therefore waits until the relay stores
-//! a changed column history.
+//! Describing thousands of tables is expensive. While there is nothing to report, the monitor
+//! therefore waits until the relay stores a changed column history.
 
 use std::ptr;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::postgres::table::{Catalog, ColumnHistory, Table};
 use crate::primitives::failure::Failure;
 use crate::relay::report::state::ReportedFailure;
 
-/// The differences between the configuration and the tables' columns. Each comes with the name of its table.
+/// The differences between the configuration and the tables' columns. Each comes with the name of
+/// its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ColumnReport {
     /// The columns that are gone or ambiguous, so that their table's events wait.
@@ -27,7 +29,8 @@ pub(super) struct ColumnMonitor {
     pub(super) report: ColumnReport,
     /// The histories that were stored when `report` was built.
     histories: Vec<Arc<ColumnHistory>>,
-    /// The descriptions behind `report`, unless that is empty. They reveal a repair even if a halted relay stores nothing.
+    /// The descriptions behind `report`, unless that is empty. They reveal a repair even if a
+    /// halted relay stores nothing.
     catalog: Option<Catalog>,
 }
 
@@ -60,7 +63,8 @@ impl ColumnMonitor {
     }
 }
 
-/// Collects the problems of all tables. A migration changes every tenant's table, so the first affected one stands for its pattern.
+/// Collects the problems of all tables. A migration changes every tenant's table, so the first
+/// affected one stands for its pattern.
 fn once_per_pattern(
     catalog: &Catalog,
     source: &PostgresConfig,
@@ -90,7 +94,8 @@ fn hold_of(table: &Table) -> Vec<Failure> {
     }
 }
 
-/// Returns the warnings about configured names whose columns were renamed. There are none during a column hold, because these warnings say that the events are unaffected.
+/// Returns the warnings about configured names whose columns were renamed. There are none during a
+/// column hold, because these warnings say that the events are unaffected.
 fn outdated_names_of(table: &Table) -> Vec<Failure> {
     if table.shape.bindings.hold.is_some() { Vec::new() } else { table.resolver.outdated_names() }
 }

@@ -1,9 +1,11 @@
-//! Forecasts when the slot will be invalidated, the WAL volume will be full, and parking will reach its limit. It works
-//! on the monitor's samples, without I/O or a clock.
+//! Forecasts when the slot will be invalidated, the WAL volume will be full, and parking will reach
+//! its limit. It works on the monitor's samples, without I/O or a clock.
 //!
-//! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position on.
-//! `max_slot_wal_keep_size` limits the slots. In addition, parking releases the relay's slot once its lag exceeds the WAL budget. The parking *headroom* is how many more bytes of WAL the server can
-//! write before their events fill the parking table. It is `None` if parking cannot release the slot.
+//! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position
+//! on. `max_slot_wal_keep_size` limits the slots. In addition, parking releases the relay's slot
+//! once its lag exceeds the WAL budget. The parking *headroom* is how many more bytes of WAL the
+//! server can write before their events fill the parking table. It is `None` if parking cannot
+//! release the slot.
 
 use std::time::Duration;
 
@@ -14,10 +16,12 @@ use super::report::{SlotReport, WalHolder};
 use crate::primitives::lsn::Lsn;
 use crate::relay::report::state::{BudgetState, BudgetStatus};
 
-/// How long it is expected to take from the moment at which the lag exceeds the budget until `restart_lsn` advances.
+/// How long it is expected to take from the moment at which the lag exceeds the budget until
+/// `restart_lsn` advances.
 const RELEASE_DELAY_SECONDS: f64 = 120.0;
 
-/// Tracks how fast the retained WAL grows for each of its three *holders*: the relay's slot, the oldest other slot and the archiver.
+/// Tracks how fast the retained WAL grows for each of its three *holders*: the relay's slot, the
+/// oldest other slot and the archiver.
 #[derive(Debug)]
 pub(super) struct ExhaustionForecaster {
     slot: WalGrowth,
@@ -35,7 +39,8 @@ pub(super) struct VolumeUsage {
 }
 
 impl ServerSample {
-    /// Returns the positions from which the relay's slot, the oldest other slot and the archiver retain WAL, in that order.
+    /// Returns the positions from which the relay's slot, the oldest other slot and the archiver
+    /// retain WAL, in that order.
     pub(super) fn retained_from(&self) -> [Option<Lsn>; 3] {
         let slot =
             self.report.slot.as_ref().filter(|it| !it.is_lost()).and_then(|it| it.restart_lsn);
@@ -68,8 +73,9 @@ impl ExhaustionForecaster {
         self.archiver.add_sample(now, end, archiver, no_confirmed_position);
     }
 
-    /// Records whether the relay's `budget` shows an outage, and returns whether one has ended within the release delay. The slot's
-    /// trend is misleading during that time, because the relay has caught up, but `restart_lsn` has not advanced yet.
+    /// Records whether the relay's `budget` shows an outage, and returns whether one has ended
+    /// within the release delay. The slot's trend is misleading during that time, because the
+    /// relay has caught up, but `restart_lsn` has not advanced yet.
     pub(super) fn has_outage_just_ended(
         &mut self,
         now: Duration,
@@ -88,12 +94,13 @@ impl ExhaustionForecaster {
 
     /// Writes the forecasts into the report of the latest sample.
     ///
-    /// `expects_release` is set if an outage has just ended, or another instance is responsible for the slot. The slot is
-    /// then assumed to advance in time, unless it already retains more than the budget plus the WAL of one release delay. The same is
-    /// always assumed for another shard's slot.
+    /// `expects_release` is set if an outage has just ended, or another instance is responsible for
+    /// the slot. The slot is then assumed to advance in time, unless it already retains more
+    /// than the budget plus the WAL of one release delay. The same is always assumed for
+    /// another shard's slot.
     ///
-    /// `budget` is what the relay's running session reports. `sample.wal_budget` is only the budget's size, which is known even
-    /// without a session.
+    /// `budget` is what the relay's running session reports. `sample.wal_budget` is only the
+    /// budget's size, which is known even without a session.
     pub(super) fn forecast(
         &self,
         sample: &mut ServerSample,
@@ -116,7 +123,8 @@ impl ExhaustionForecaster {
         report.wal_bytes_per_second = self.slot.bytes_per_second();
         report.seconds_to_full_parking =
             budget.and_then(|it| self.seconds_to_write(it.parking_headroom? as f64));
-        // The slot is *exhausted* once it has used up its `safe_wal_size`, after which PostgreSQL may invalidate it.
+        // The slot is *exhausted* once it has used up its `safe_wal_size`, after which PostgreSQL
+        // may invalidate it.
         report.seconds_to_exhaustion = report.slot.as_ref().and_then(|slot| match slot.is_lost() {
             true => Some(0.0),
             false => self.seconds_until_slot_fills(report, slot.safe_wal_size?, budget),
@@ -125,8 +133,9 @@ impl ExhaustionForecaster {
         // The remaining forecast is for the WAL volume.
         let Some(VolumeUsage { wal, free }) = volume else { return };
         let room = i64::try_from(free).unwrap_or(i64::MAX);
-        // A slot can fill the volume only if the server does not invalidate it first. The server enforces the slots' limit only at a
-        // checkpoint, so they can exceed it by `max_wal_size`.
+        // A slot can fill the volume only if the server does not invalidate it first. The server
+        // enforces the slots' limit only at a checkpoint, so they can exceed it by
+        // `max_wal_size`.
         let slots_can_fill = report
             .max_slot_wal_keep_size
             .is_none_or(|limit| limit + sample.max_wal_size >= wal.saturating_add(free));
@@ -139,7 +148,8 @@ impl ExhaustionForecaster {
         }
 
         let mut by_own_slot = None;
-        // A volume that is already full is reported even if the slots' limit should have prevented that.
+        // A volume that is already full is reported even if the slots' limit should have prevented
+        // that.
         if (slots_can_fill || free == 0)
             && let Some(seconds) = self.seconds_until_slot_fills(report, room, budget)
         {
@@ -166,7 +176,8 @@ impl ExhaustionForecaster {
         report.disk_filled_by = holder;
     }
 
-    /// Returns the seconds until the relay's slot retains `room` more bytes, or `None` if that is not foreseeable.
+    /// Returns the seconds until the relay's slot retains `room` more bytes, or `None` if that is
+    /// not foreseeable.
     fn seconds_until_slot_fills(
         &self,
         report: &SlotReport,
@@ -177,30 +188,35 @@ impl ExhaustionForecaster {
         let headroom = budget
             .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
-        // The relay is *under pressure* once its lag has exceeded the budget, so that it should be parking. Without headroom, it cannot.
+        // The relay is *under pressure* once its lag has exceeded the budget, so that it should be
+        // parking. Without headroom, it cannot.
         let is_parking_full = budget.is_some_and(|budget| {
             budget.state.is_under_pressure() && budget.parking_headroom.is_none()
         });
         match headroom {
-            // The slot advances until the parking table is full, and only then begins to use up `room`.
+            // The slot advances until the parking table is full, and only then begins to use up
+            // `room`.
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
-            // The trend still shows the slot's last advance, but from now on the slot retains all new WAL.
+            // The trend still shows the slot's last advance, but from now on the slot retains all
+            // new WAL.
             None if is_parking_full => self.seconds_to_write(room.max(0) as f64),
             None => self.slot.seconds_until_full(room),
         }
     }
 
-    /// Returns how long the server takes to write this much WAL, or `None` if that is unknown or too far ahead.
+    /// Returns how long the server takes to write this much WAL, or `None` if that is unknown or
+    /// too far ahead.
     fn seconds_to_write(&self, bytes: f64) -> Option<f64> {
         let seconds = bytes / self.slot.bytes_per_second()?;
         (seconds <= MAX_FORECAST_SECONDS).then_some(seconds)
     }
 }
 
-/// Returns whether parking will advance a slot before it retains `room` more bytes. All sizes are in bytes.
+/// Returns whether parking will advance a slot before it retains `room` more bytes. All sizes are
+/// in bytes.
 ///
-/// The retained WAL should peak at the budget plus what is written during the release delay. If it is already above
-/// that peak, or a long transaction holds the slot back, parking does not help.
+/// The retained WAL should peak at the budget plus what is written during the release delay. If it
+/// is already above that peak, or a long transaction holds the slot back, parking does not help.
 fn parking_releases_slot(
     report: &SlotReport,
     retained: Option<u64>,
@@ -212,7 +228,8 @@ fn parking_releases_slot(
         budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_DELAY_SECONDS;
     let growth_until_peak = peak - retained as f64;
     let peak_is_ahead_and_fits = (0.0..room as f64).contains(&growth_until_peak);
-    // `holding` lists the open transactions, oldest first. One counts as long once it has lasted for half the release delay.
+    // `holding` lists the open transactions, oldest first. One counts as long once it has lasted
+    // for half the release delay.
     let oldest_transaction = report.holding.first();
     let has_no_long_transaction =
         oldest_transaction.is_none_or(|oldest| oldest.age_seconds < RELEASE_DELAY_SECONDS / 2.0);

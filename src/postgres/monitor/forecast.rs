@@ -1,9 +1,10 @@
-//! Forecasts when the WAL that a slot or the archiver retains will have used up the remaining space. The monitor supplies
-//! the samples and their times, so this module needs no I/O or clock.
+//! Forecasts when the WAL that a slot or the archiver retains will have used up the remaining
+//! space. The monitor supplies the samples and their times, so this module needs no I/O or clock.
 //!
-//! While `restart_lsn` is stalled, all new WAL is retained. Otherwise it advances in steps of about 15 s, because
-//! PostgreSQL logs the running transactions that often, so the WAL of a healthy slot rises and falls all the time. A
-//! forecast that followed this would flap. It therefore uses the share of new WAL that stays retained over several steps.
+//! While `restart_lsn` is stalled, all new WAL is retained. Otherwise it advances in steps of about
+//! 15 s, because PostgreSQL logs the running transactions that often, so the WAL of a healthy slot
+//! rises and falls all the time. A forecast that followed this would flap. It therefore uses the
+//! share of new WAL that stays retained over several steps.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,10 +26,12 @@ const STALL_PERIOD: SamplingPeriod =
     SamplingPeriod { min_duration: Duration::from_secs(45), intervals: 9 };
 /// How many samples the first forecast needs.
 const MIN_SAMPLES: u32 = 6;
-/// If the slot may have a reader, the first forecast also waits this long for the first step of `restart_lsn`.
+/// If the slot may have a reader, the first forecast also waits this long for the first step of
+/// `restart_lsn`.
 const FIRST_STEP_WAIT: Duration = Duration::from_secs(25);
-/// A slot that retains less than this share of new WAL counts as keeping up. Even a healthy slot can appear to retain that much,
-/// depending on where the samples fall between the steps of `restart_lsn`.
+/// A slot that retains less than this share of new WAL counts as keeping up. Even a healthy slot
+/// can appear to retain that much, depending on where the samples fall between the steps of
+/// `restart_lsn`.
 const MIN_RETAINED_SHARE: f64 = 0.25;
 /// A forecast beyond this time is not reported, because the conditions will have changed by then.
 pub(super) const MAX_FORECAST_SECONDS: f64 = 30.0 * 86_400.0;
@@ -63,10 +66,12 @@ impl WalGrowth {
         Self { interval, samples: VecDeque::new() }
     }
 
-    /// Records that the WAL has reached `position`. `retained_from` is the slot's `restart_lsn` or the archiver's position.
-    /// `confirmed` is the slot's `confirmed_flush_lsn`, whose movement shows that a client is reading before `restart_lsn` first moves.
+    /// Records that the WAL has reached `position`. `retained_from` is the slot's `restart_lsn` or
+    /// the archiver's position. `confirmed` is the slot's `confirmed_flush_lsn`, whose movement
+    /// shows that a client is reading before `restart_lsn` first moves.
     ///
-    /// A position before the previous one comes from another server, so the history is then discarded.
+    /// A position before the previous one comes from another server, so the history is then
+    /// discarded.
     pub(super) fn add_sample(
         &mut self,
         now: Duration,
@@ -78,7 +83,8 @@ impl WalGrowth {
             self.samples.clear();
         }
         self.samples.push_back(Sample { at: now, position, retained_from, confirmed });
-        // Drop the samples that have left `TREND_WINDOW`, except the newest of them, so that the rest still span the whole period.
+        // Drop the samples that have left `TREND_WINDOW`, except the newest of them, so that the
+        // rest still span the whole period.
         let edge = now.saturating_sub(self.duration_of(TREND_WINDOW));
         while self.samples.get(1).is_some_and(|second| second.at <= edge) {
             self.samples.pop_front();
@@ -93,8 +99,9 @@ impl WalGrowth {
         (seconds > 0.0).then(|| last.position.bytes_since(first.position) as f64 / seconds)
     }
 
-    /// Returns the seconds until `room` more bytes are retained, or 0 if there is no room left. Returns `None` if the WAL does
-    /// not grow, the slot keeps up, or there are too few samples.
+    /// Returns the seconds until `room` more bytes are retained, or 0 if there is no room left.
+    /// Returns `None` if the WAL does not grow, the slot keeps up, or there are too few
+    /// samples.
     pub(super) fn seconds_until_full(&self, room: i64) -> Option<f64> {
         if room <= 0 {
             return Some(0.0);
@@ -104,14 +111,16 @@ impl WalGrowth {
         (share >= MIN_RETAINED_SHARE && seconds <= MAX_FORECAST_SECONDS).then_some(seconds)
     }
 
-    /// Returns the share of new WAL that stays retained, from 0 to 1, or `None` if it is too early to tell.
+    /// Returns the share of new WAL that stays retained, from 0 to 1, or `None` if it is too early
+    /// to tell.
     fn retained_share(&self) -> Option<f64> {
         let first = self.samples.front()?;
         let last = self.samples.back()?;
         // Return `None` if no WAL is retained at all, as when the slot does not exist.
         last.retained_from?;
         let span = last.at.saturating_sub(first.at);
-        // Only a confirmed position that is known and has not moved shows that no client reads the slot.
+        // Only a confirmed position that is known and has not moved shows that no client reads the
+        // slot.
         let may_have_reader = last.confirmed.is_none() || last.confirmed != first.confirmed;
         if span < self.interval * (MIN_SAMPLES - 1) || (may_have_reader && span < FIRST_STEP_WAIT) {
             return None;
@@ -124,14 +133,16 @@ impl WalGrowth {
             return Some(1.0);
         }
 
-        // The retained WAL rises and falls in steps, so the trend is taken from its lowest point in each half of the window.
+        // The retained WAL rises and falls in steps, so the trend is taken from its lowest point in
+        // each half of the window.
         let middle = first.at + span / 2;
         let first_half = self.samples.iter().filter(|sample| sample.at < middle);
         let second_half = self.samples.iter().filter(|sample| sample.at >= middle);
         let before = first_half.min_by_key(|sample| sample.retained_bytes())?;
         let after = second_half.min_by_key(|sample| sample.retained_bytes())?;
         let grown = after.position.bytes_since(before.position);
-        // Until the samples cover two thirds of the window, they span too few steps to show a trend, so the slot counts as keeping up.
+        // Until the samples cover two thirds of the window, they span too few steps to show a
+        // trend, so the slot counts as keeping up.
         if span < self.duration_of(TREND_WINDOW) * 2 / 3 || grown == 0 {
             return Some(0.0);
         }

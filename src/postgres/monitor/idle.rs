@@ -1,8 +1,10 @@
-//! Keeps `idle_replication_slot_timeout` (PostgreSQL 18 and later) from invalidating the slot of a relay that runs but does not
-//! stream, for example because it waits for its broker, is halted or backfills.
+//! Keeps `idle_replication_slot_timeout` (PostgreSQL 18 and later) from invalidating the slot of a
+//! relay that runs but does not stream, for example because it waits for its broker, is halted or
+//! backfills.
 //!
-//! The server counts the timeout from the slot's last release. The monitor therefore *touches* an idle slot: it makes the server
-//! acquire the slot and release it again. A touched slot is not at risk, so the forecast includes the timeout only if that fails.
+//! The server counts the timeout from the slot's last release. The monitor therefore *touches* an
+//! idle slot: it makes the server acquire the slot and release it again. A touched slot is not at
+//! risk, so the forecast includes the timeout only if that fails.
 
 use std::time::Duration;
 
@@ -15,15 +17,18 @@ use crate::primitives::failure::Failure;
 use crate::relay::report::state::ReportedOrigin;
 use crate::report::finding::Remedy;
 
-/// An SQL expression for the timeout in seconds. It is NULL if the timeout is disabled, or the server has no such setting.
+/// An SQL expression for the timeout in seconds. It is NULL if the timeout is disabled, or the
+/// server has no such setting.
 pub(super) const IDLE_TIMEOUT_SQL: &str = "\
 nullif(extract(epoch FROM current_setting('idle_replication_slot_timeout', true)::interval), 0)";
 
-/// The monitor takes at least this many samples within the timeout, however long `monitor.interval` is.
+/// The monitor takes at least this many samples within the timeout, however long `monitor.interval`
+/// is.
 const MIN_SAMPLES_PER_TIMEOUT: f64 = 8.0;
 
-/// Touches the relay's slot if that is due, and adds the timeout to the report's forecast if the touch fails, as it does
-/// without the privilege. The expected refusal to move the slot backward counts as success.
+/// Touches the relay's slot if that is due, and adds the timeout to the report's forecast if the
+/// touch fails, as it does without the privilege. The expected refusal to move the slot backward
+/// counts as success.
 pub(super) async fn keep_slot(
     session: &SqlSession,
     report: &mut SlotReport,
@@ -49,7 +54,8 @@ pub(super) async fn keep_slot(
     Ok(())
 }
 
-/// Touches the slot of a relay that was switched to polling, if the relay has yet to deliver the events in that slot.
+/// Touches the slot of a relay that was switched to polling, if the relay has yet to deliver the
+/// events in that slot.
 pub(super) async fn keep_undrained_slot(session: &SqlSession, slot: &str) -> Result<(), Failure> {
     let stored = StoredState::read(session, slot).await?;
     if stored.is_some_and(|stored| stored.source() == Source::Slot) {
@@ -58,7 +64,8 @@ pub(super) async fn keep_undrained_slot(session: &SqlSession, slot: &str) -> Res
     Ok(())
 }
 
-/// Returns the longest delay before the next sample that still touches the slot in time, or `None` without a timeout.
+/// Returns the longest delay before the next sample that still touches the slot in time, or `None`
+/// without a timeout.
 pub(super) fn max_sample_delay(report: &SlotReport) -> Option<Duration> {
     Duration::try_from_secs_f64(report.idle_timeout_seconds? / MIN_SAMPLES_PER_TIMEOUT).ok()
 }
@@ -69,11 +76,12 @@ pub fn disable_idle_timeout() -> Remedy {
     Remedy::set("idle_replication_slot_timeout", "0", note)
 }
 
-/// Touches the slot if it has been idle for a quarter of the timeout. While a command that may need the slot is connected, the touch
-/// waits until three quarters have passed.
+/// Touches the slot if it has been idle for a quarter of the timeout. While a command that may need
+/// the slot is connected, the touch waits until three quarters have passed.
 ///
-/// The touch is a request to move the slot backward, which the server rejects right after it has acquired the slot. A valid request
-/// would hold the slot while the server decodes WAL or waits for standbys, and so would delay a takeover.
+/// The touch is a request to move the slot backward, which the server rejects right after it has
+/// acquired the slot. A valid request would hold the slot while the server decodes WAL or waits for
+/// standbys, and so would delay a takeover.
 async fn touch_if_due(session: &SqlSession, name: &str) -> Result<(), Failure> {
     // The SQL comment is for whoever finds the rejected statement in the server's log.
     let sql = format!(

@@ -1,7 +1,8 @@
 //! Lists `pg_wal` for the slot monitor, on servers that allow it.
 //!
-//! A managed service such as Aurora may reject `pg_ls_waldir` even if the role has the privilege to call it. The listing only refines
-//! the estimates of the WAL's size and age, so its failure never fails a sample.
+//! A managed service such as Aurora may reject `pg_ls_waldir` even if the role has the privilege to
+//! call it. The listing only refines the estimates of the WAL's size and age, so its failure never
+//! fails a sample.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::look::{WalFiles, wal_files};
 use crate::postgres::client::SqlSession;
 use crate::primitives::lsn::Lsn;
 
-/// How long to wait after a failed listing, so that the server does not log an error for every sample.
+/// How long to wait after a failed listing, so that the server does not log an error for every
+/// sample.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Lists `pg_wal`, and pauses after a failure.
@@ -22,7 +24,8 @@ pub(super) struct WalLister {
 }
 
 impl WalLister {
-    /// Measures `pg_wal` and the age of the segment that contains `position`, or returns why that is not possible.
+    /// Measures `pg_wal` and the age of the segment that contains `position`, or returns why that
+    /// is not possible.
     pub(super) async fn list(
         &mut self,
         session: &SqlSession,

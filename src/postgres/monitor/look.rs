@@ -1,8 +1,10 @@
-//! Takes the slot monitor's samples: readings of the server's slots, WAL and long transactions at one moment.
+//! Takes the slot monitor's samples: readings of the server's slots, WAL and long transactions at
+//! one moment.
 //!
-//! A sample takes one statement and one round trip. It reads only views, so it waits for no lock and holds none that
-//! others wait for. The result is one JSON document, in which a column that an older server lacks is NULL. A value that
-//! the role may not see is NULL as well, never an error. Separate functions measure `pg_wal` and the free disk space.
+//! A sample takes one statement and one round trip. It reads only views, so it waits for no lock
+//! and holds none that others wait for. The result is one JSON document, in which a column that an
+//! older server lacks is NULL. A value that the role may not see is NULL as well, never an error.
+//! Separate functions measure `pg_wal` and the free disk space.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,18 +29,23 @@ const ERROR_CONTEXT: &str = "querying slot status";
 const SAMPLE_TIMEOUTS: Limits =
     Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
-/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and the boolean `$2` says whether to include the other slots.
+/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and the boolean `$2`
+/// says whether to include the other slots.
 ///
-/// - `wal` is the end of the WAL. A position that is read a moment later may be past it, so `greatest` keeps the lags from being negative.
-/// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes before the 8-byte
-///   aligned one, as a tag by which its next session can tell that no other client has moved the slot. A remainder of 7 or 6 modulo 8
-///   therefore gets 1 or 2 bytes added.
-/// - `shown` has the statistics of up to 100 slots, with the relay's own first. Columns that only newer servers have are read from
-///   the row as JSON, so that they are NULL on an older server instead of failing the query.
+/// - `wal` is the end of the WAL. A position that is read a moment later may be past it, so
+///   `greatest` keeps the lags from being negative.
+/// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes
+///   before the 8-byte aligned one, as a tag by which its next session can tell that no other
+///   client has moved the slot. A remainder of 7 or 6 modulo 8 therefore gets 1 or 2 bytes added.
+/// - `shown` has the statistics of up to 100 slots, with the relay's own first. Columns that only
+///   newer servers have are read from the row as JSON, so that they are NULL on an older server
+///   instead of failing the query.
 /// - `sees_others` says whether the role may see the activity of other roles.
-/// - `holding` lists the five oldest open transactions, which hold the slot back. It omits transactions that are younger than a
-///   second, and those without an xid, because they have written nothing and so retain no WAL.
-/// - [`SlotSampler::prepare`] fills in the placeholders `$idle_timeout$`, `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
+/// - `holding` lists the five oldest open transactions, which hold the slot back. It omits
+///   transactions that are younger than a second, and those without an xid, because they have
+///   written nothing and so retain no WAL.
+/// - [`SlotSampler::prepare`] fills in the placeholders `$idle_timeout$`, `$inbox_duplicates$` and
+///   `$is_busy$` (the walsender is decoding).
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
@@ -148,8 +155,8 @@ SELECT json_build_object(
     ) AS holder)
 )::text";
 
-/// Counts the duplicates that the *inbox*, the consumers' deduplication table, has detected. Returns no row if this
-/// database has no inbox.
+/// Counts the duplicates that the *inbox*, the consumers' deduplication table, has detected.
+/// Returns no row if this database has no inbox.
 const INBOX_DUPLICATES_SQL: &str = "\
 SELECT coalesce(pg_sequence_last_value(class.oid), 0)
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -158,8 +165,9 @@ WHERE schema.nspname = 'pgoutbox' AND class.relname = 'inbox_duplicates'
 
 /// Returns [`WalFiles`] as JSON, with the age of the segment that contains the LSN `$1`.
 ///
-/// Segments past the current one do not count as used, because new WAL fills them before it takes more disk space. The
-/// age is reduced by a second, because the server truncates modification times to whole seconds.
+/// Segments past the current one do not count as used, because new WAL fills them before it takes
+/// more disk space. The age is reduced by a second, because the server truncates modification times
+/// to whole seconds.
 const WAL_FILES_SQL: &str = "\
 SELECT json_build_object(
     'used_bytes', sum(size) FILTER (WHERE name <= pg_walfile_name(pg_current_wal_lsn())),
@@ -190,12 +198,13 @@ pub(super) struct ServerSample {
     pub(super) standby_names: String,
     /// The server setting, in bytes.
     pub(super) max_wal_size: u64,
-    /// The name and `restart_lsn` of the slot that retains the most WAL, apart from the relay's own.
+    /// The name and `restart_lsn` of the slot that retains the most WAL, apart from the relay's
+    /// own.
     pub(super) oldest_other_slot: Option<(String, Lsn)>,
     /// `None` with `archive_mode = off`.
     pub(super) archiver: Option<Archiver>,
-    /// The lag in bytes beyond which the relay parks waiting events (`wal_budget`). The other instances and shards are
-    /// assumed to have the same budget.
+    /// The lag in bytes beyond which the relay parks waiting events (`wal_budget`). The other
+    /// instances and shards are assumed to have the same budget.
     #[serde(skip)]
     pub(super) wal_budget: Option<u64>,
     /// The oldest other slot belongs to a shard of the same set.
@@ -208,8 +217,9 @@ pub(super) struct ServerSample {
 pub(super) struct WalFiles {
     /// The total size of the segments up to and including the current one.
     pub(super) used_bytes: Option<u64>,
-    /// The time since the last write to the segment that contains the position given to [`wal_files`]. The WAL at that
-    /// position is at least this old. `None` if the segment has been removed.
+    /// The time since the last write to the segment that contains the position given to
+    /// [`wal_files`]. The WAL at that position is at least this old. `None` if the segment has
+    /// been removed.
     pub(super) segment_age_seconds: Option<f64>,
 }
 
@@ -248,8 +258,8 @@ impl SlotSampler {
     }
 }
 
-/// Measures the size of `pg_wal`, and the age of the segment that contains `position`. This requires
-/// [`ServerSample::lists_wal`], and makes the server stat every file in the directory.
+/// Measures the size of `pg_wal`, and the age of the segment that contains `position`. This
+/// requires [`ServerSample::lists_wal`], and makes the server stat every file in the directory.
 pub(super) async fn wal_files(session: &SqlSession, position: Lsn) -> Result<WalFiles, Failure> {
     query_json(session, "listing WAL files", WAL_FILES_SQL, &[&position.to_string()]).await
 }
@@ -266,14 +276,15 @@ async fn query_json<T: DeserializeOwned>(
     serde_json::from_str(text).map_err(|error| Failure::transient(error_context).cause(error))
 }
 
-/// Returns the number of duplicates that the inbox has detected, or `None` without an inbox. A polling relay calls
-/// this, because it takes no samples of a slot.
+/// Returns the number of duplicates that the inbox has detected, or `None` without an inbox. A
+/// polling relay calls this, because it takes no samples of a slot.
 pub(super) async fn inbox_duplicates(session: &SqlSession) -> Result<Option<u64>, Failure> {
     let row = session.query_opt("querying inbox statistics", INBOX_DUPLICATES_SQL, &[]).await?;
     Ok(row.and_then(|row| u64::try_from(row.get::<_, i64>(0)).ok()))
 }
 
-/// Returns the bytes that are available to an unprivileged process on the volume of `path`, or an error message.
+/// Returns the bytes that are available to an unprivileged process on the volume of `path`, or an
+/// error message.
 pub(super) async fn free_bytes(path: PathBuf) -> Result<u64, String> {
     // A network file system may block for a long time.
     let joined = tokio::task::spawn_blocking(move || free_bytes_blocking(&path)).await;

@@ -1,5 +1,5 @@
-//! Defines the report that the slot monitor produces from each sample of the server. The status, the metrics and the
-//! alerts read it, and its field names are part of the JSON status.
+//! Defines the report that the slot monitor produces from each sample of the server. The status,
+//! the metrics and the alerts read it, and its field names are part of the JSON status.
 //!
 //! A value that is unavailable is `None`, never a guess. [`SlotReport::missing`] gives the reason.
 
@@ -29,7 +29,8 @@ use crate::report::lag::LagReport;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SlotReport {
-    /// The part of the report that every backend provides, including the reason if the sample failed.
+    /// The part of the report that every backend provides, including the reason if the sample
+    /// failed.
     #[serde(flatten)]
     pub lag: LagReport,
     /// Whether the lag in seconds is only a lower bound, because that WAL predates the samples.
@@ -55,8 +56,8 @@ pub struct SlotReport {
     pub standbys: Vec<StandbySlot>,
     /// The walsender that serves the relay's slot.
     pub walsender: Option<Walsender>,
-    /// Whether `synchronous_standby_names` matches the relay's name. The relay then does not stream, because the application's
-    /// commits would wait for it.
+    /// Whether `synchronous_standby_names` matches the relay's name. The relay then does not
+    /// stream, because the application's commits would wait for it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_synchronous: bool,
     /// The size of the slot's spill files; `None` without `pg_monitor`.
@@ -70,8 +71,8 @@ pub struct SlotReport {
     pub recovers_lost_slot: bool,
     /// The few oldest open transactions that hold the slot back, oldest first.
     pub holding: Vec<HoldingTransaction>,
-    /// Whether the relay's role may see the activity of other roles (`pg_read_all_stats`, part of `pg_monitor`).
-    /// Otherwise, their transactions are unknown.
+    /// Whether the relay's role may see the activity of other roles (`pg_read_all_stats`, part of
+    /// `pg_monitor`). Otherwise, their transactions are unknown.
     #[serde(skip_serializing)]
     pub sees_others: bool,
     /// WAL bytes past the confirmed position that the relay has not read yet.
@@ -86,7 +87,8 @@ pub struct SlotReport {
     pub gaps: Vec<TableGap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backfill: Option<BackfillProgress>,
-    /// The results of the audit. It is `None` if the relay does not require receipts, unless an audit has already found rows without one.
+    /// The results of the audit. It is `None` if the relay does not require receipts, unless an
+    /// audit has already found rows without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,26 +98,30 @@ pub struct SlotReport {
     /// The status of each schedule table, in which events wait until they are due.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleStatus>,
-    /// The configured columns that a migration has renamed or removed. The JSON status has them as problems.
+    /// The configured columns that a migration has renamed or removed. The JSON status has them as
+    /// problems.
     #[serde(skip)]
     pub columns: ColumnReport,
     /// The status of the set of shards. `None` for an unsharded relay that is not being resharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<SetStatus>,
-    /// The number of duplicates that the consumers' deduplication table (the inbox) has detected. `None` if this
-    /// database has no inbox.
+    /// The number of duplicates that the consumers' deduplication table (the inbox) has detected.
+    /// `None` if this database has no inbox.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbox_duplicates: Option<u64>,
-    /// The forecast time until the slot may be lost, because `safe_wal_size` is used up or the idle timeout expires. `None` if
-    /// the slot approaches neither limit.
+    /// The forecast time until the slot may be lost, because `safe_wal_size` is used up or the
+    /// idle timeout expires. `None` if the slot approaches neither limit.
     pub seconds_to_exhaustion: Option<f64>,
-    /// Why the relay cannot keep its slot from the idle timeout, if that is the limit that `seconds_to_exhaustion` forecasts.
+    /// Why the relay cannot keep its slot from the idle timeout, if that is the limit that
+    /// `seconds_to_exhaustion` forecasts.
     #[serde(skip)]
     pub idle_timeout_cause: Option<String>,
-    /// The free space on the WAL's volume. It requires `monitor.wal_volume_size` or `monitor.wal_volume_path`.
+    /// The free space on the WAL's volume. It requires `monitor.wal_volume_size` or
+    /// `monitor.wal_volume_path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
-    /// The forecast time until the WAL fills its volume. `None` if it is unknown, or the retained WAL is not growing.
+    /// The forecast time until the WAL fills its volume. `None` if it is unknown, or the retained
+    /// WAL is not growing.
     pub seconds_to_full_disk: Option<f64>,
     /// The cause of the growth that `seconds_to_full_disk` forecasts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -123,13 +129,14 @@ pub struct SlotReport {
     /// The names of the slots that belong to other databases of the server.
     #[serde(default, skip_serializing)]
     pub foreign_slots: Vec<String>,
-    /// The forecast time until the parking table reaches its limit. It is set only during an outage in which parking
-    /// lets the slot advance.
+    /// The forecast time until the parking table reaches its limit. It is set only during an
+    /// outage in which parking lets the slot advance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_to_full_parking: Option<f64>,
     /// Lines for the operator that say which metrics are unavailable, and how to get them.
     pub missing: Vec<String>,
-    /// Those lines of `missing` that say what the forecasts could not take into account, such as the archiver. Alerts quote them.
+    /// Those lines of `missing` that say what the forecasts could not take into account, such as
+    /// the archiver. Alerts quote them.
     #[serde(skip)]
     pub forecast_omissions: Vec<String>,
     /// One line for each danger to the slot or the server, with its fix.
@@ -161,7 +168,8 @@ impl SlotReport {
         self.dangers.push(ReportedFailure { origin, error, fix: Some(fix) });
     }
 
-    /// Returns the problem and its fix for each standby server that a promotion would leave without the slot.
+    /// Returns the problem and its fix for each standby server that a promotion would leave without
+    /// the slot.
     pub fn unsynchronized_standbys(&self) -> Vec<Advice> {
         let name = self.slot.as_ref().map_or("", |slot| &slot.name);
         self.standbys.iter().filter_map(|standby| standby.failover_problem(name)).collect()
@@ -191,7 +199,8 @@ impl SlotReport {
         let SlotStatistics { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
         let mut danger =
             Danger::from_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
-        // The remedy is the danger's fix. The operator need not run `pgoutbox recover` if the relay replaces a lost slot itself.
+        // The remedy is the danger's fix. The operator need not run `pgoutbox recover` if the relay
+        // replaces a lost slot itself.
         if self.recovers_lost_slot && danger.remedy == Remedy::Recover {
             danger.remedy = Remedy::Text(
                 "none, unless the relay halts: `on_slot_lost: recover` replaces the slot",
@@ -200,7 +209,8 @@ impl SlotReport {
         Some(danger)
     }
 
-    /// Returns a danger if the slot may retain unlimited WAL, so that a stopped relay would fill the disk.
+    /// Returns a danger if the slot may retain unlimited WAL, so that a stopped relay would fill
+    /// the disk.
     fn unlimited_wal_danger(&self) -> Option<Danger> {
         if self.max_slot_wal_keep_size.is_some() {
             return None;
@@ -242,13 +252,13 @@ pub struct SlotStatistics {
     /// Bytes that can still be written before the slot may be lost; may be negative. `None` if
     /// nothing limits that, or it is lost.
     pub safe_wal_size: Option<i64>,
-    /// The age of `catalog_xmin` in transactions. Vacuum cannot remove catalog rows that were deleted since then.
-    /// `None` for a lost slot, which holds nothing back.
+    /// The age of `catalog_xmin` in transactions. Vacuum cannot remove catalog rows that were
+    /// deleted since then. `None` for a lost slot, which holds nothing back.
     pub catalog_xmin_age: Option<i32>,
     /// When the slot became inactive (PostgreSQL 17 and later).
     pub inactive_since: Option<Timestamp>,
-    /// How long the slot has been inactive, or 0 while it is active. Before PostgreSQL 17, this counts from the first
-    /// sample that showed it inactive.
+    /// How long the slot has been inactive, or 0 while it is active. Before PostgreSQL 17, this
+    /// counts from the first sample that showed it inactive.
     pub inactive_seconds: f64,
     /// Why the server invalidated the slot (PostgreSQL 17 and later).
     pub invalidation_reason: Option<String>,
@@ -258,8 +268,8 @@ pub struct SlotStatistics {
     pub failover: Option<bool>,
     /// Whether the slot was synchronized from a primary (PostgreSQL 17 and later).
     pub synced: Option<bool>,
-    /// The counters of `pg_stat_replication_slots` since their last reset, by names such as `spilled_bytes`. `None`
-    /// before anything was decoded.
+    /// The counters of `pg_stat_replication_slots` since their last reset, by names such as
+    /// `spilled_bytes`. `None` before anything was decoded.
     pub decoding: Option<BTreeMap<String, u64>>,
 }
 
@@ -299,7 +309,8 @@ pub struct Walsender {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct SynchronizedStandby {
     pub slot: String,
-    /// WAL bytes that the standby has not confirmed. `None` if the slot is missing or invalid, or has no standby connected.
+    /// WAL bytes that the standby has not confirmed. `None` if the slot is missing or invalid, or
+    /// has no standby connected.
     pub lag_bytes: Option<u64>,
 }
 

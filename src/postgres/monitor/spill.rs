@@ -1,6 +1,7 @@
 //! Measures, for the slot monitor, the files to which logical decoding spills large transactions.
 //!
-//! There is one file for each subtransaction and WAL segment, so a listing can take seconds. Its result is cached.
+//! There is one file for each subtransaction and WAL segment, so a listing can take seconds. Its
+//! result is cached.
 
 use tokio::time::Instant;
 
@@ -21,8 +22,8 @@ pub(super) struct SpillFiles {
 }
 
 impl SpillFiles {
-    /// Returns the total size of the spill files. A failed listing gives `None` instead of an error, because it must not
-    /// hide the slot's other statistics.
+    /// Returns the total size of the spill files. A failed listing gives `None` instead of an
+    /// error, because it must not hide the slot's other statistics.
     pub(super) async fn bytes(
         &mut self,
         session: &SqlSession,

@@ -1,7 +1,8 @@
 //! Samples the outbox tables and the relay's stored state for the slot monitor.
 //!
-//! It counts the unprocessed rows of pinned tables (the gaps) and of polled tables (the *backlog*). It also reads the
-//! status of the audit, resends, scheduled events and the backfill. Counting is expensive, so its results are cached.
+//! It counts the unprocessed rows of pinned tables (the gaps) and of polled tables (the *backlog*).
+//! It also reads the status of the audit, resends, scheduled events and the backfill. Counting is
+//! expensive, so its results are cached.
 
 use std::collections::BTreeMap;
 
@@ -24,13 +25,15 @@ use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
-/// Counted gaps are cached for this multiple of the time that counting took, which limits the share of time that is spent counting.
+/// Counted gaps are cached for this multiple of the time that counting took, which limits the share
+/// of time that is spent counting.
 const GAP_RECOUNT_INTERVAL_FACTOR: u32 = 20;
 
 /// Holds the caches between samples. The `pub(super)` fields are results of the latest sample.
 #[derive(Debug, Default)]
 pub(super) struct TableMonitor {
-    /// The cached table descriptions, and the table OIDs that the stored state had when they were read.
+    /// The cached table descriptions, and the table OIDs that the stored state had when they were
+    /// read.
     catalog: Option<(Catalog, Vec<u32>)>,
     backlog_counter: BacklogCounter,
     cached_gaps: Option<CachedGaps>,
@@ -50,14 +53,15 @@ pub(super) struct TableMonitor {
 #[derive(Debug)]
 struct CachedGaps {
     gaps: Vec<TableGap>,
-    /// The stored list of tables and their pins at the time of the count. Any change to it invalidates the count.
+    /// The stored list of tables and their pins at the time of the count. Any change to it
+    /// invalidates the count.
     registry: Registry,
     expires_at: Instant,
 }
 
 impl TableMonitor {
-    /// Updates the result fields. Returns the gaps, and the backlog if the tables are polled. `role` is the relay's
-    /// database role, which fixes may name.
+    /// Updates the result fields. Returns the gaps, and the backlog if the tables are polled.
+    /// `role` is the relay's database role, which fixes may name.
     pub(super) async fn sample(
         &mut self,
         session: &SqlSession,
@@ -86,31 +90,36 @@ impl TableMonitor {
             debug!(%failure, "cannot compare the columns with the configuration; keeping the previous result");
         }
 
-        // A state that was copied from another database, as by restoring a dump, is not trusted, so its gaps are not counted.
+        // A state that was copied from another database, as by restoring a dump, is not trusted, so
+        // its gaps are not counted.
         let may_have_gaps =
             stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
-        // A relay in WAL mode whose stored source is still `Tables` is catching up from its tables, and creates its slot only afterwards.
-        // The meter counts its backfill as running until then.
+        // A relay in WAL mode whose stored source is still `Tables` is catching up from its tables,
+        // and creates its slot only afterwards. The meter counts its backfill as running
+        // until then.
         let awaits_slot = !is_polling
             && stored.current_state().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
             let no_backfills = BTreeMap::new();
             self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
         }
-        // Without gaps, only a polling relay has rows to count. Even that count is skipped while `is_idle` holds: the last count was zero,
-        // and either it is still cached or nobody but the relay has committed anything since.
+        // Without gaps, only a polling relay has rows to count. Even that count is skipped while
+        // `is_idle` holds: the last count was zero, and either it is still cached or nobody
+        // but the relay has committed anything since.
         if !may_have_gaps && (!is_polling || self.backlog_counter.is_idle(session, &stored).await?)
         {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
 
-        // A new read error can come from a change that `is_stale` misses, such as one to the columns of a table that matches a pattern.
+        // A new read error can come from a change that `is_stale` misses, such as one to the
+        // columns of a table that matches a pattern.
         if let Some((cached, state)) = self.cached_gaps.as_ref().zip(stored.current_state())
             && read_errors(&cached.registry).ne(read_errors(&state.registry))
         {
             self.catalog = None;
         }
-        // The cached table descriptions are reused unless the set of tables or their definitions have changed.
+        // The cached table descriptions are reused unless the set of tables or their definitions
+        // have changed.
         let (catalog, _) = match self.catalog.take() {
             Some((catalog, oids))
                 if oids == stored.table_oids() && !catalog.is_stale(session, source).await? =>
@@ -122,7 +131,8 @@ impl TableMonitor {
                 self.catalog.insert((catalog, stored.table_oids()))
             }
         };
-        // `current_state`, used above, is `None` if the state was last written in an older format. `effective_state` converts such a state.
+        // `current_state`, used above, is `None` if the state was last written in an older format.
+        // `effective_state` converts such a state.
         let state = stored.effective_state(catalog, Some(source));
         if may_have_gaps {
             self.backfill = self.backfill_meter.update(
@@ -163,8 +173,9 @@ impl TableMonitor {
         }
     }
 
-    /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are known to lack one.
-    /// A failure keeps the previous result, because the relay reports unusable receipt tables itself.
+    /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are
+    /// known to lack one. A failure keeps the previous result, because the relay reports
+    /// unusable receipt tables itself.
     async fn read_receipts(&mut self, session: &SqlSession, stored: &StoredState) {
         let has_unaccounted = self.receipts.as_ref().is_some_and(|it| it.unaccounted_rows > 0);
         let state = match stored.current_state() {
@@ -176,7 +187,8 @@ impl TableMonitor {
         };
 
         let audit_findings = AuditStore { session, relay: stored.set_name() };
-        // If this query fails, `with_state` still updates those fields of the previous result that come from the relay's state.
+        // If this query fails, `with_state` still updates those fields of the previous result that
+        // come from the relay's state.
         let status = audit_findings.status(state).await;
         let previous = self.receipts.take().unwrap_or_default();
         self.receipts = Some(status.unwrap_or_else(|_| previous.with_state(state)));
@@ -194,8 +206,9 @@ fn running_backfills(
         .values()
         .filter(|table| state.plan_for(source, catalog, table).will_backfill());
     let running = tables.filter_map(|table| {
-        // The pin is the stored record of a pinned table. It has the error of the last read, if that failed, and the backfill's
-        // `target`, with the row count from the survey. The checkpoint has a cursor only for the table that is being read now.
+        // The pin is the stored record of a pinned table. It has the error of the last read, if
+        // that failed, and the backfill's `target`, with the row count from the survey. The
+        // checkpoint has a cursor only for the table that is being read now.
         let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
         let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);
         let rows_done = cursor.and_then(|cursor| cursor.rows).unwrap_or(0);

@@ -1,8 +1,10 @@
-//! Builds a [`SlotReport`] from the latest sample of the server and the earlier ones, which lag and forecasts need.
+//! Builds a [`SlotReport`] from the latest sample of the server and the earlier ones, which lag and
+//! forecasts need.
 //!
-//! For each sample, the slot monitor calls [`Watcher::record_sample`], measures the disk if necessary, and then calls
-//! [`Watcher::report`]. The module does no I/O, apart from reading the wall clock. `now` and the other points in time
-//! are durations since a fixed moment of the caller's choice.
+//! For each sample, the slot monitor calls [`Watcher::record_sample`], measures the disk if
+//! necessary, and then calls [`Watcher::report`]. The module does no I/O, apart from reading the
+//! wall clock. `now` and the other points in time are durations since a fixed moment of the
+//! caller's choice.
 
 use std::time::Duration;
 
@@ -18,8 +20,9 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// The samples cannot tell the age of WAL that was written before the first of them, so that age is taken from the modification
-/// time of its file. `pg_wal` is listed for this purpose at most once per this interval.
+/// The samples cannot tell the age of WAL that was written before the first of them, so that age is
+/// taken from the modification time of its file. `pg_wal` is listed for this purpose at most once
+/// per this interval.
 const MIN_WAL_LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the history of the samples.
@@ -35,12 +38,14 @@ pub(super) struct Watcher {
     file_age: Option<FileAge>,
     /// Since when the slot has been seen without a reader.
     inactive_since: Option<Duration>,
-    /// The position that the relay has received, and since when the walsender has been busy without advancing it.
+    /// The position that the relay has received, and since when the walsender has been busy
+    /// without advancing it.
     busy_since: Option<(Lsn, Duration)>,
     silence: Option<Silence>,
 }
 
-/// The minimum age of the WAL at `position`, according to the modification time of its segment file.
+/// The minimum age of the WAL at `position`, according to the modification time of its segment
+/// file.
 #[derive(Clone, Copy, Debug)]
 struct FileAge {
     position: Lsn,
@@ -78,8 +83,8 @@ impl Watcher {
         }
     }
 
-    /// Adds the sample's positions to the history. If the report also needs a listing of `pg_wal`, returns the position
-    /// for which the listing should report the age of the segment file.
+    /// Adds the sample's positions to the history. If the report also needs a listing of `pg_wal`,
+    /// returns the position for which the listing should report the age of the segment file.
     pub(super) fn record_sample(&mut self, now: Duration, sample: &ServerSample) -> Option<Lsn> {
         let position = sample.report.wal_position;
         let slot = sample.report.slot.as_ref();
@@ -88,8 +93,8 @@ impl Watcher {
         self.exhaustion.add_sample(now, sample);
 
         let needs_wal_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
-        // The file's age is needed if the samples give only a lower bound for the age of the confirmed position. It is measured again
-        // only after that position has moved.
+        // The file's age is needed if the samples give only a lower bound for the age of the
+        // confirmed position. It is measured again only after that position has moved.
         let needs_file_age = confirmed.is_some_and(|confirmed| {
             let predates_samples = matches!(self.wal_ages.age_of(now, confirmed), Age::AtLeast(_));
             predates_samples
@@ -100,7 +105,8 @@ impl Watcher {
         });
         // `lists_wal` says that the server is a primary, and that the role may list `pg_wal`.
         let should_list_wal = sample.lists_wal && (needs_wal_size || needs_file_age);
-        // Without a confirmed position, only the listing's total size is needed, and position zero is a placeholder.
+        // Without a confirmed position, only the listing's total size is needed, and position zero
+        // is a placeholder.
         should_list_wal.then(|| confirmed.unwrap_or_default())
     }
 
@@ -115,8 +121,9 @@ impl Watcher {
         let missing = self.omissions(&sample, disk, relay);
         let volume = self.volume_usage(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
-        // The forecast normally extrapolates the slot's recent movement. In two cases, it should expect a stalled slot to advance: right
-        // after an outage, because `restart_lsn` follows the relay's progress with a delay, and if another instance reads the slot,
+        // The forecast normally extrapolates the slot's recent movement. In two cases, it should
+        // expect a stalled slot to advance: right after an outage, because `restart_lsn`
+        // follows the relay's progress with a delay, and if another instance reads the slot,
         // because that instance is assumed to park events in time.
         let expects_slot_to_advance = has_outage_just_ended || defers_to_other_instance(relay);
         // This writes the forecasts into `sample.report`.
@@ -126,8 +133,8 @@ impl Watcher {
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {
             self.update_inactive_time(now, slot);
-            // A relay that has received nothing yet is at position zero, which would make all WAL count as unread. The result is
-            // therefore limited to the unconfirmed WAL.
+            // A relay that has received nothing yet is at position zero, which would make all WAL
+            // count as unread. The result is therefore limited to the unconfirmed WAL.
             let bytes_past_received = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes =
                 slot.confirmed_lag_bytes.map(|lag| lag.min(bytes_past_received));
@@ -146,7 +153,8 @@ impl Watcher {
         report
     }
 
-    /// Sets `walsender.busy_seconds` to how long it has been decoding while the relay stayed at `received`.
+    /// Sets `walsender.busy_seconds` to how long it has been decoding while the relay stayed at
+    /// `received`.
     fn update_busy_time(
         &mut self,
         now: Duration,
@@ -154,7 +162,8 @@ impl Watcher {
         received: Lsn,
     ) {
         let earlier = self.busy_since.take().filter(|(position, _)| *position == received);
-        // A standby instance receives nothing, so its position stays at zero however well the walsender progresses.
+        // A standby instance receives nothing, so its position stays at zero however well the
+        // walsender progresses.
         if let Some(walsender) = walsender
             && walsender.is_busy
             && received != Lsn::ZERO
@@ -165,7 +174,8 @@ impl Watcher {
         }
     }
 
-    /// Derives `slot.inactive_seconds` from the samples, for servers before PostgreSQL 17, which do not report it.
+    /// Derives `slot.inactive_seconds` from the samples, for servers before PostgreSQL 17, which do
+    /// not report it.
     fn update_inactive_time(&mut self, now: Duration, slot: &mut SlotStatistics) {
         if slot.active {
             self.inactive_since = None;
@@ -175,7 +185,8 @@ impl Watcher {
         }
     }
 
-    /// Returns the age of the oldest unconfirmed WAL, or `None` if the slot has no confirmed position.
+    /// Returns the age of the oldest unconfirmed WAL, or `None` if the slot has no confirmed
+    /// position.
     fn lag_seconds(
         &mut self,
         now: Duration,
@@ -193,7 +204,8 @@ impl Watcher {
             Age::AtLeast(age) => age,
         };
 
-        // The WAL predates the first sample, so the best estimate is the greatest of three lower bounds.
+        // The WAL predates the first sample, so the best estimate is the greatest of three lower
+        // bounds.
         let segment_age = self
             .file_age
             .map_or(Duration::ZERO, |known| known.age + now.saturating_sub(known.measured_at));
@@ -203,9 +215,11 @@ impl Watcher {
         Some(observed_age.max(segment_age).as_secs_f64().max(event_age_seconds))
     }
 
-    /// Returns the size of the WAL and the free space on its volume, or `None` if the free space is unknown.
+    /// Returns the size of the WAL and the free space on its volume, or `None` if the free space is
+    /// unknown.
     fn volume_usage(&self, sample: &ServerSample, disk: &DiskSample) -> Option<VolumeUsage> {
-        // Without a listing of `pg_wal`, its size is estimated from what the slots and the archiver retain.
+        // Without a listing of `pg_wal`, its size is estimated from what the slots and the archiver
+        // retain.
         let oldest_retained = sample.retained_from().into_iter().flatten().min();
         let retained = oldest_retained.map(|lsn| sample.report.wal_position.bytes_since(lsn));
         let wal = disk.files.and_then(|files| files.used_bytes).or(retained);
@@ -217,7 +231,8 @@ impl Watcher {
         Some(VolumeUsage { wal: wal.unwrap_or_default(), free })
     }
 
-    /// Explains which metrics are unavailable and how to get them, and which factors the forecast ignores.
+    /// Explains which metrics are unavailable and how to get them, and which factors the forecast
+    /// ignores.
     fn omissions(
         &self,
         sample: &ServerSample,
@@ -247,7 +262,8 @@ impl Watcher {
             lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
         }
         lines.extend(match &relay.slot {
-            // A relay that starts with a backfill creates its slot afterwards, so the slot is not reported as missing until then.
+            // A relay that starts with a backfill creates its slot afterwards, so the slot is not
+            // reported as missing until then.
             Some(_) if sample.report.slot.is_some() || sample.report.backfill.is_some() => None,
             Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
             None => Some(
@@ -264,7 +280,8 @@ impl Watcher {
         } else if self.config.wal_volume.is_none()
             && (sample.report.max_slot_wal_keep_size.is_none() || sample.archiver.is_some())
         {
-            // Advise configuring the volume only if something can fill it: a slot without a size limit, or a WAL archiver that may fail.
+            // Advise configuring the volume only if something can fill it: a slot without a size
+            // limit, or a WAL archiver that may fail.
             lines.push(format!(
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
@@ -274,8 +291,8 @@ impl Watcher {
                     .to_owned(),
             );
         }
-        // During an outage, the instance that reads the slot parks events once its lag exceeds the WAL budget. Only that instance knows
-        // how much more it can park.
+        // During an outage, the instance that reads the slot parks events once its lag exceeds the
+        // WAL budget. Only that instance knows how much more it can park.
         if defers_to_other_instance(relay)
             && sample.wal_budget.is_some()
             && has_disconnected_sink(relay)
@@ -286,7 +303,8 @@ impl Watcher {
     }
 }
 
-/// Whether another instance may be reading the slot, because this one stands by or cannot start until a sink connects.
+/// Whether another instance may be reading the slot, because this one stands by or cannot start
+/// until a sink connects.
 fn defers_to_other_instance(relay: &RelayStatus) -> bool {
     match relay.state {
         State::Standby { .. } => true,

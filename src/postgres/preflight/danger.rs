@@ -1,9 +1,11 @@
 //! Describes the conditions that endanger a slot, or the server because of the slot.
 //!
-//! Each has one message and one fix, so that `check`, the slot monitor, the alerts and `status` use the same words.
+//! Each has one message and one fix, so that `check`, the slot monitor, the alerts and `status` use
+//! the same words.
 //!
-//! Most fixes are a `Remedy::Reload`, for which `Remedy::set(name, value, note)` is a shorthand. It is printed as the commands that
-//! change a server setting, with `intro` before them and `note` after them. The value `…` stands for one that the operator chooses.
+//! Most fixes are a `Remedy::Reload`, for which `Remedy::set(name, value, note)` is a shorthand. It
+//! is printed as the commands that change a server setting, with `intro` before them and `note`
+//! after them. The value `…` stands for one that the operator chooses.
 
 use std::fmt;
 
@@ -16,7 +18,8 @@ pub struct Danger {
     /// The affected object or setting, such as "slot `orders`".
     pub subject: String,
     pub message: String,
-    /// The fix, in a structured form that can be rendered for a self-hosted server or for a managed service.
+    /// The fix, in a structured form that can be rendered for a self-hosted server or for a
+    /// managed service.
     pub remedy: Remedy,
 }
 
@@ -33,7 +36,8 @@ pub fn retain_more_wal() -> Remedy {
     }
 }
 
-/// The fix for a server that treats the relay as a synchronous standby, or would do so once the relay connects.
+/// The fix for a server that treats the relay as a synchronous standby, or would do so once the
+/// relay connects.
 pub fn list_standbys_by_name() -> Remedy {
     Remedy::set("synchronous_standby_names", "…", "list only the standbys, by name")
 }
@@ -45,7 +49,8 @@ pub fn limit_wal() -> Remedy {
     Remedy::set("max_slot_wal_keep_size", "100GB", note)
 }
 
-/// The fix for a failover slot that waits for an unavailable standby; `remaining` lists the other standbys' slots.
+/// The fix for a failover slot that waits for an unavailable standby; `remaining` lists the other
+/// standbys' slots.
 pub fn stop_waiting_for_standby(remaining: &str) -> Remedy {
     Remedy::Reload {
         intro: "start that standby, or remove its slot from the list: ",
@@ -82,8 +87,8 @@ impl Danger {
         }
     }
 
-    /// Returns a danger if the slot may lose WAL that it needs, or has lost it, and `None` if `wal_status` is
-    /// `reserved`. `reason` is the slot's `invalidation_reason`.
+    /// Returns a danger if the slot may lose WAL that it needs, or has lost it, and `None` if
+    /// `wal_status` is `reserved`. `reason` is the slot's `invalidation_reason`.
     pub fn from_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
         let (meaning, remedy) = match wal_status {
             "extended" => ("retains more WAL than `max_wal_size`", retain_more_wal()),
@@ -98,7 +103,8 @@ impl Danger {
         Some(Self { subject: format!("slot `{slot}`"), message, remedy })
     }
 
-    /// Formats the danger and its fix as one line. `managed` is the service that hosts the server, if any.
+    /// Formats the danger and its fix as one line. `managed` is the service that hosts the server,
+    /// if any.
     pub fn describe_with_fix(&self, managed: Option<&ManagedServer>) -> String {
         format!("{self}; fix: {}", self.remedy.render(managed))
     }

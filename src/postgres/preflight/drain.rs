@@ -1,7 +1,8 @@
 //! Checks that a relay that switches to polling can first drain its slot.
 //!
-//! `pgoutbox check` and a reload call [`check`]. A starting relay calls only [`require_no_messages`]. It skips the login and
-//! publication checks, because streaming reveals those problems, and can still deliver the events from before a publication was dropped.
+//! `pgoutbox check` and a reload call [`check`]. A starting relay calls only
+//! [`require_no_messages`]. It skips the login and publication checks, because streaming reveals
+//! those problems, and can still deliver the events from before a publication was dropped.
 
 use super::{Context, login};
 use crate::config::PostgresConfig;
@@ -16,7 +17,8 @@ use crate::report::finding::{Finding, Level};
 const COPY_SLOT_SQL: &str =
     "SELECT 1 FROM pg_copy_logical_replication_slot($1::text::name, $2::text::name, true)";
 
-/// Checks the replication login, the publication and the slot's logical messages, and reports the first obstacle.
+/// Checks the replication login, the publication and the slot's logical messages, and reports the
+/// first obstacle.
 pub async fn check(context: &Context<'_>, view: &RelayView) -> Finding {
     let login_finding = Box::pin(login::check_for_drain(context.config, context.settings)).await;
     if login_finding.severity == Level::Error {
@@ -37,7 +39,8 @@ pub async fn check(context: &Context<'_>, view: &RelayView) -> Finding {
     }
 }
 
-/// Fails if `source.slot` has undelivered logical messages, because a relay with `mode: table` cannot be configured to deliver them.
+/// Fails if `source.slot` has undelivered logical messages, because a relay with `mode: table`
+/// cannot be configured to deliver them.
 pub async fn require_no_messages(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -62,8 +65,8 @@ pub fn undrained_slot_failure(slot: &str, why: Failure) -> Failure {
     ))
 }
 
-/// Applies [`require_no_messages`] to a temporary copy of the slot, because only one client at a time can read a slot.
-/// If the server has no room for a copy, it tries the slot itself.
+/// Applies [`require_no_messages`] to a temporary copy of the slot, because only one client at a
+/// time can read a slot. If the server has no room for a copy, it tries the slot itself.
 async fn require_no_messages_in_copy(
     context: &Context<'_>,
     view: &RelayView,
@@ -84,10 +87,12 @@ async fn require_no_messages_in_copy(
     require_no_messages(&session, &source, view).await
 }
 
-/// Fails if the configured publication does not exist, because the server cannot decode the slot without it.
+/// Fails if the configured publication does not exist, because the server cannot decode the slot
+/// without it.
 async fn require_publication(context: &Context<'_>, view: &RelayView) -> Result<(), Failure> {
     let name = &context.config.source.publication;
-    // After `pgoutbox recover`, the relay abandons a slot that cannot be decoded before the position `replace_before`.
+    // After `pgoutbox recover`, the relay abandons a slot that cannot be decoded before the
+    // position `replace_before`.
     let confirmed = view.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
     let may_abandon_slot =
         confirmed.is_some_and(|lsn| slot::untagged(lsn) < view.state.checkpoint.replace_before);
@@ -97,7 +102,8 @@ async fn require_publication(context: &Context<'_>, view: &RelayView) -> Result<
 
     let slot = &view.stored.row.slot;
     let why = Failure::fixable(format!("publication `{name}` does not exist"));
-    // Creating the publication again would not help, because the server decodes each change with the catalog of its time.
+    // Creating the publication again would not help, because the server decodes each change with
+    // the catalog of its time.
     Err(undrained_slot_failure(slot, why).fix(format!(
         "keep the previous `publication` until the switch is complete; if it was dropped, stop the relay and run \
          `SELECT pg_drop_replication_slot({})`, which gives up the slot's logical messages and deleted rows",

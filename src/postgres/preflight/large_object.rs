@@ -1,4 +1,5 @@
-//! Warns about a payload column that holds references to large objects. Logical decoding does not provide their content.
+//! Warns about a payload column that holds references to large objects. Logical decoding does not
+//! provide their content.
 
 use postgres_protocol::escape::escape_identifier;
 

@@ -1,6 +1,8 @@
-//! Tests the replication login for `pgoutbox check` and for a reload. A starting relay needs no such test, because it logs in anyway.
+//! Tests the replication login for `pgoutbox check` and for a reload. A starting relay needs no
+//! such test, because it logs in anyway.
 //!
-//! A relay needs that login in WAL mode. After a switch to polling, it still needs it to drain its slot.
+//! A relay needs that login in WAL mode. After a switch to polling, it still needs it to drain its
+//! slot.
 
 use super::{Context, adapt_fixes_to_provider};
 use crate::config::{Config, PostgresConfig};
@@ -13,7 +15,8 @@ use crate::report::finding::{Finding, Level, Remedy};
 
 const SUBJECT: &str = "replication connection";
 
-/// Selects the fields of [`Walsenders`]. `$1` is the relay's `application_name`, which the cast truncates as the server does.
+/// Selects the fields of [`Walsenders`]. `$1` is the relay's `application_name`, which the cast
+/// truncates as the server does.
 const WALSENDERS_SQL: &str = "\
 SELECT EXISTS (SELECT FROM pg_stat_replication WHERE application_name::name = $1::text::name),
        (SELECT count(*) FROM pg_stat_replication) >= current_setting('max_wal_senders')::bigint,
@@ -46,14 +49,14 @@ impl Walsenders {
     }
 }
 
-/// Checks that the role may replicate by opening a replication connection. Reading `rolreplication` would not suffice,
-/// because it is not the only way to have that privilege.
+/// Checks that the role may replicate by opening a replication connection. Reading `rolreplication`
+/// would not suffice, because it is not the only way to have that privilege.
 pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
     login_finding(context, log_in(context).await)
 }
 
-/// Checks that the relay could stream once its running instance, if any, has stopped. If that instance leaves no room for another
-/// replication connection, the role's privileges decide.
+/// Checks that the relay could stream once its running instance, if any, has stopped. If that
+/// instance leaves no room for another replication connection, the role's privileges decide.
 pub async fn check_for_stream(context: &Context<'_>) -> Finding {
     let outcome = log_in(context).await;
     if let Err(failure) = &outcome
@@ -72,7 +75,8 @@ pub async fn check_for_stream(context: &Context<'_>) -> Finding {
     login_finding(context, outcome)
 }
 
-/// Checks that a relay that is configured to poll can log in to drain its slot. Unlike polling, that does not work through a pooler.
+/// Checks that a relay that is configured to poll can log in to drain its slot. Unlike polling,
+/// that does not work through a pooler.
 pub async fn check_for_drain(config: &Config<PostgresConfig>, settings: &Settings) -> Finding {
     let direct = Settings { may_be_pooled: false, ..settings.clone() };
     let mut finding = match client::connect(&direct, "pgoutbox check").await {
@@ -106,13 +110,14 @@ pub async fn check_for_drain(config: &Config<PostgresConfig>, settings: &Setting
     finding
 }
 
-/// Opens a replication connection, and runs `IDENTIFY_SYSTEM`. The connection's own timeout limits each step.
+/// Opens a replication connection, and runs `IDENTIFY_SYSTEM`. The connection's own timeout limits
+/// each step.
 async fn log_in(context: &Context<'_>) -> Result<Identity, Failure> {
     let settings = context.settings.clone();
     let timeout = context.config.source.wal_sender_timeout;
 
-    // A replication connection through Pgpool-II would open, but could not carry the stream. So detect Pgpool-II first, with a
-    // command that PostgreSQL itself rejects.
+    // A replication connection through Pgpool-II would open, but could not carry the stream. So
+    // detect Pgpool-II first, with a command that PostgreSQL itself rejects.
     let is_pgpool = context
         .session
         .query_text_rows("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
@@ -134,7 +139,8 @@ fn login_finding(context: &Context<'_>, outcome: Result<Identity, Failure>) -> F
             Finding::ok(SUBJECT, format!("system {system_identifier}, timeline {timeline}"))
         }
         Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
-            // A remedy is a fix as data, which is later worded for the platform that hosts the server.
+            // A remedy is a fix as data, which is later worded for the platform that hosts the
+            // server.
             let remedy = Remedy::GrantReplication(context.settings.user.clone());
             Finding::from_failure(SUBJECT, &failure).remedy(remedy)
         }

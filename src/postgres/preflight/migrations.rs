@@ -1,5 +1,6 @@
-//! Tells `check` which events wait, or can come to wait, because of a past migration, which only the column history shows.
-//! An operator can thus run the `check` of a new release, and apply its fixes before the upgrade.
+//! Tells `check` which events wait, or can come to wait, because of a past migration, which only
+//! the column history shows. An operator can thus run the `check` of a new release, and apply its
+//! fixes before the upgrade.
 
 use std::collections::HashMap;
 
@@ -12,14 +13,16 @@ use crate::postgres::table::{Catalog, ColumnHistory};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 
-/// Warns of the migrations that the relay has yet to catch up with. Once it has, an OK finding remains if rows can wait in a resend.
+/// Warns of the migrations that the relay has yet to catch up with. Once it has, an OK finding
+/// remains if rows can wait in a resend.
 pub(super) fn check_past_migrations(state: &State, catalog: &Catalog) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut reported = HashMap::new();
     for table in catalog.tables.values().filter(|table| table.shape.bindings.hold.is_none()) {
         for note in table.resolver.migrations_since(&ColumnHistory::default()) {
             let is_pending = state.caught_up_xid(table) <= note.noticed_xid;
-            // A migration changes every tenant's table, so the first one with such findings stands for its pattern.
+            // A migration changes every tenant's table, so the first one with such findings stands
+            // for its pattern.
             let pattern = table.config.pattern.as_ref();
             let is_repeated = pattern.is_some_and(|pattern| {
                 let first_table =
@@ -40,7 +43,8 @@ pub(super) fn check_past_migrations(state: &State, catalog: &Catalog) -> Vec<Fin
     findings
 }
 
-/// Reports the parked events whose columns cause a column hold of their table, even if the relay has not tried them with this configuration yet.
+/// Reports the parked events whose columns cause a column hold of their table, even if the relay
+/// has not tried them with this configuration yet.
 pub(super) async fn check_parked_events(
     context: &Context<'_>,
     slot: &str,

@@ -1,15 +1,19 @@
-//! Checks the requirements of a relay that polls its outbox tables: privileges, indexes, ordering and stored state.
+//! Checks the requirements of a relay that polls its outbox tables: privileges, indexes, ordering
+//! and stored state.
 //!
-//! A table is polled either by its status column or by its transaction ID column. Its *order column* is the identity or
-//! serial column that orders the events. The preflight calls [`check`]. The commands `check` and `init` also use the
-//! checks of status columns and of the *wakeup trigger*, which notifies the relay of new rows.
+//! A table is polled either by its status column or by its transaction ID column. Its *order
+//! column* is the identity or serial column that orders the events. The preflight calls [`check`].
+//! The commands `check` and `init` also use the checks of status columns and of the *wakeup
+//! trigger*, which notifies the relay of new rows.
 //!
-//! A polling relay streams from no slot or publication. Its `slot` setting only names its stored state. If the configured publication
-//! has a row filter for a table, however, the relay polls only the rows that match that filter.
+//! A polling relay streams from no slot or publication. Its `slot` setting only names its stored
+//! state. If the configured publication has a row filter for a table, however, the relay polls only
+//! the rows that match that filter.
 //!
-//! `Preflight` collects the results. Its `view` combines the stored state with the current tables and slot, and its
-//! `restrictions` list the findings which say that a row filter deliberately leaves rows out. Its `decision` says how the relay will
-//! start, or why it cannot. In a fix, `INIT` is the command `pgoutbox init`.
+//! `Preflight` collects the results. Its `view` combines the stored state with the current tables
+//! and slot, and its `restrictions` list the findings which say that a row filter deliberately
+//! leaves rows out. Its `decision` says how the relay will start, or why it cannot. In a fix,
+//! `INIT` is the command `pgoutbox init`.
 
 use std::sync::Arc;
 
@@ -27,7 +31,8 @@ use crate::routing::Router;
 
 const MAY_UPDATE_COLUMN_SQL: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
-/// Checks the outbox tables and the stored state, and records in `preflight` whether the relay can start.
+/// Checks the outbox tables and the stored state, and records in `preflight` whether the relay can
+/// start.
 pub async fn check(
     context: &Context<'_>,
     router: &Router,
@@ -42,7 +47,8 @@ pub async fn check(
     let mut relays = Vec::new();
     if state_table_error.is_none() {
         preflight.view = context.view().await?;
-        // Another relay's state may have a newer, unreadable format, which must not keep this relay from starting.
+        // Another relay's state may have a newer, unreadable format, which must not keep this relay
+        // from starting.
         relays = StoredState::all(session).await.unwrap_or_default();
     }
     let catalog = match &preflight.view {
@@ -60,20 +66,23 @@ pub async fn check(
     }
 
     for table in catalog.tables.values() {
-        // `table.filter` is the publication's current row filter. The filter in the table's stored `entry` takes precedence, so that
-        // dropping the publication does not silently change which rows are sent.
+        // `table.filter` is the publication's current row filter. The filter in the table's stored
+        // `entry` takes precedence, so that dropping the publication does not silently
+        // change which rows are sent.
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
         for mut finding in check_table(context, router, table, filter, &relays).await? {
-            // A table that is not configured by name was found by a pattern, such as one that matches each tenant's outbox. An error in
-            // one such table must not keep the relay from serving the others.
+            // A table that is not configured by name was found by a pattern, such as one that
+            // matches each tenant's outbox. An error in one such table must not keep
+            // the relay from serving the others.
             if finding.severity == Level::Error && !table.is_named {
                 finding.severity = Level::Warning;
             }
             preflight.findings.push(finding);
         }
 
-        // Only a row filter that the user wrote is reported. A shard's table has a filter that pgoutbox generated from `shard_key`.
+        // Only a row filter that the user wrote is reported. A shard's table has a filter that
+        // pgoutbox generated from `shard_key`.
         if table.shard_key.is_none()
             && let Some(filter) = filter
         {
@@ -100,7 +109,8 @@ pub async fn check(
     Ok(())
 }
 
-/// Checks that one table can be polled. `filter` is its row filter, and `relays` are all relays of the database.
+/// Checks that one table can be polled. `filter` is its row filter, and `relays` are all relays of
+/// the database.
 async fn check_table(
     context: &Context<'_>,
     router: &Router,
@@ -110,11 +120,13 @@ async fn check_table(
 ) -> Result<Vec<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
-    // `Preflight::check_columns` reports a hold. It suspends only this table, so it must not prevent a start.
+    // `Preflight::check_columns` reports a hold. It suspends only this table, so it must not
+    // prevent a start.
     if table.shape.bindings.hold.is_some() {
         return Ok(Vec::new());
     }
-    // The table needs the columns for polling, and those that the routes use. The status column is `None` for polling by transaction ID.
+    // The table needs the columns for polling, and those that the routes use. The status column is
+    // `None` for polling by transaction ID.
     let checked_columns = table.polling_status_column().and_then(|status_column| {
         router.check_columns(&table.shape)?;
         Ok(status_column)
@@ -123,7 +135,8 @@ async fn check_table(
         Ok(status_column) => status_column,
         Err(failure) => return Ok(vec![Finding::from_failure(subject, &failure)]),
     };
-    // `may_select` says that the role can read every row: it has the SELECT privilege, and no row-level security applies to it.
+    // `may_select` says that the role can read every row: it has the SELECT privilege, and no
+    // row-level security applies to it.
     if !table.may_select() {
         if let Some(denied) = table::check_select_privilege(context, &table.config).await? {
             return Ok(vec![denied.fix(table.polling_fix(role))]);
@@ -170,20 +183,23 @@ fn missing_order_column_warning(table: &Table) -> Finding {
     ))
 }
 
-/// Warns if the sequence of the order column may hand out values out of insertion order. `events` is the message's
-/// phrase for the affected events, such as "backfilled events".
+/// Warns if the sequence of the order column may hand out values out of insertion order. `events`
+/// is the message's phrase for the affected events, such as "backfilled events".
 pub fn check_sequence_order(table: &Table, events: &str) -> Option<Finding> {
     let sequence = table.unordered_sequence.as_ref()?;
-    // The fix may suggest a new order column, which is called `seq` unless the table already has a column of that name.
+    // The fix may suggest a new order column, which is called `seq` unless the table already has a
+    // column of that name.
     let (cause, fix) = sequence.cause_and_fix(&table.name, table.has_column("seq"));
     let message = format!("may deliver {events} of one aggregate out of order: {cause}");
     Some(Finding::warning(table::subject(&table.config), message).fix(fix))
 }
 
-/// Reports that only the rows matching `filter` are read. That is a warning if the publication has lost the filter.
+/// Reports that only the rows matching `filter` are read. That is a warning if the publication has
+/// lost the filter.
 fn row_filter_finding(table: &Table, filter: &str, publication: &str) -> Finding {
     let subject = table::subject(&table.config);
-    // `filter` is the filter that the relay applies, whereas `table.filter` is the one that the publication has now.
+    // `filter` is the filter that the relay applies, whereas `table.filter` is the one that the
+    // publication has now.
     if table.filter.is_some() {
         return Finding::ok(
             subject,
@@ -194,7 +210,8 @@ fn row_filter_finding(table: &Table, filter: &str, publication: &str) -> Finding
         .fix(format!("to send all new rows: `{INIT} --prune`, then restart the relay"))
 }
 
-/// Returns an error finding if another relay depends on the status column, or the role may not update it.
+/// Returns an error finding if another relay depends on the status column, or the role may not
+/// update it.
 async fn check_status_column(
     context: &Context<'_>,
     table: &Table,
@@ -230,8 +247,8 @@ async fn check_status_column(
     Ok(Some(denied.fix(format!("`{}`", mark_grant_sql(&table.name, &status_column.column, role)))))
 }
 
-/// Checks that a relay in WAL mode can set its status columns. All findings are warnings, because the events are
-/// delivered even if their rows cannot be marked.
+/// Checks that a relay in WAL mode can set its status columns. All findings are warnings, because
+/// the events are delivered even if their rows cannot be marked.
 pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
@@ -269,7 +286,8 @@ pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>,
     Ok(findings.into_iter().map(|it| Finding { severity: Level::Warning, ..it }).collect())
 }
 
-/// Warns if the table lacks the index for polling by `status_column`, or by transaction ID if that is `None`.
+/// Warns if the table lacks the index for polling by `status_column`, or by transaction ID if that
+/// is `None`.
 async fn check_polling_index(
     session: &SqlSession,
     table: &Table,
@@ -280,8 +298,8 @@ async fn check_polling_index(
         return Ok(None);
     }
     let message = format!("has no index on `{}`: every poll scans the whole table", index.column);
-    // A partitioned table does not support `CREATE INDEX CONCURRENTLY`, and a plain `CREATE INDEX` would block its writers. The fix
-    // therefore leaves its index to `init`.
+    // A partitioned table does not support `CREATE INDEX CONCURRENTLY`, and a plain `CREATE INDEX`
+    // would block its writers. The fix therefore leaves its index to `init`.
     let fix = match table.is_partitioned {
         true => format!("`{INIT}`"),
         false => {
@@ -291,9 +309,11 @@ async fn check_polling_index(
     Ok(Some(Finding::warning(table::subject(&table.config), message).fix(fix)))
 }
 
-/// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break two-phase commit.
+/// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break
+/// two-phase commit.
 pub async fn check_wakeup_trigger(context: &Context<'_>) -> Vec<Finding> {
-    // All shards share one trigger, which is named after their set. For a relay without shards, `set_name` is its slot's name.
+    // All shards share one trigger, which is named after their set. For a relay without shards,
+    // `set_name` is its slot's name.
     let trigger =
         WakeupTrigger::of(context.config.source.sharding.set_name.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
@@ -306,8 +326,8 @@ pub async fn check_wakeup_trigger(context: &Context<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Checks that every table has the trigger, and that the connection can receive notifications. Returns `None` if no
-/// table has the trigger.
+/// Checks that every table has the trigger, and that the connection can receive notifications.
+/// Returns `None` if no table has the trigger.
 async fn check_notifications(
     context: &Context<'_>,
     trigger: &WakeupTrigger,
@@ -326,7 +346,8 @@ async fn check_notifications(
         let fix = format!("`{INIT} --notify`");
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
-    // `listen` returns `None` behind a connection pooler. Only that result matters here, so nothing waits for the notifications.
+    // `listen` returns `None` behind a connection pooler. Only that result matters here, so nothing
+    // waits for the notifications.
     let unused_wakeup = Arc::default();
     let listener = listen(settings, "pgoutbox check", trigger.name(), unused_wakeup).await?;
     Ok(Some(match listener {
@@ -340,8 +361,8 @@ async fn check_notifications(
     }))
 }
 
-/// Warns if the trigger is installed on a server that allows two-phase commit. PostgreSQL refuses to prepare a
-/// transaction that has executed NOTIFY.
+/// Warns if the trigger is installed on a server that allows two-phase commit. PostgreSQL refuses
+/// to prepare a transaction that has executed NOTIFY.
 pub async fn check_two_phase_commit(
     session: &SqlSession,
     trigger: &WakeupTrigger,

@@ -1,4 +1,5 @@
-//! Determines whether a trial (`run --url`) must create or extend its publication, and whether it may do so.
+//! Determines whether a trial (`run --url`) must create or extend its publication, and whether it
+//! may do so.
 //!
 //! The trial uses the result to plan its setup. This module changes nothing in the database.
 
@@ -11,7 +12,8 @@ use crate::postgres::replication::publication;
 use crate::postgres::store::StoredState;
 use crate::primitives::failure::Failure;
 
-/// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all tables with the OIDs `$2`.
+/// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all
+/// tables with the OIDs `$2`.
 const MAY_PUBLISH_SQL: &str = "\
 SELECT coalesce((SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = $1::text::name),
                 has_database_privilege(current_database(), 'CREATE'))
@@ -28,14 +30,16 @@ pub enum PublicationNeed {
     Nothing,
     /// The publication must be created or extended, which is permitted and affects no other client.
     Change,
-    /// The publication must be extended, but another client may be reading it. The failure names that client.
+    /// The publication must be extended, but another client may be reading it. The failure names
+    /// that client.
     SharedChange(Failure),
     /// The role lacks the privileges for the change.
     Denied(Failure),
 }
 
 impl PublicationNeed {
-    /// Compares the publication with the configured tables. If it must change, checks the role's privileges and looks for other readers.
+    /// Compares the publication with the configured tables. If it must change, checks the role's
+    /// privileges and looks for other readers.
     pub async fn find(context: &Context<'_>) -> Result<Self, Failure> {
         let Context { config, settings, session, .. } = *context;
         let catalog = context.catalog().await?;
@@ -77,16 +81,17 @@ impl PublicationNeed {
     }
 }
 
-/// Returns the name of any other slot or relay in the database. Every slot counts, because the server does not record
-/// which publication it is read with. Relays count too, because a relay has no slot during its first backfill.
+/// Returns the name of any other slot or relay in the database. Every slot counts, because the
+/// server does not record which publication it is read with. Relays count too, because a relay has
+/// no slot during its first backfill.
 async fn other_possible_reader(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Option<String>, Failure> {
     let slots = session.query("listing slots", PERSISTENT_SLOTS_SQL, &[]).await?;
     let mut names: BTreeSet<String> = slots.iter().map(|row| row.get(0)).collect();
-    // The role may lack access to the stored state. That failure is ignored, because the query above has already found every relay
-    // that has a slot.
+    // The role may lack access to the stored state. That failure is ignored, because the query
+    // above has already found every relay that has a slot.
     let relays = StoredState::all(session).await.unwrap_or_default();
     names.extend(relays.into_iter().map(|relay| relay.row.slot));
     Ok(names.into_iter().find(|name| Some(name) != source.slot.as_ref()))

@@ -1,7 +1,9 @@
-//! Implements `on_slot_lost: recover`, which replaces an invalidated slot as `pgoutbox recover` would.
+//! Implements `on_slot_lost: recover`, which replaces an invalidated slot as `pgoutbox recover`
+//! would.
 //!
-//! The preflight looks for an *obstacle*: a reason why that is unsafe without an operator. If there is none, the backend
-//! calls [`recover`]. A [`RelayView`] is the relay's stored state together with its slot and table descriptions.
+//! The preflight looks for an *obstacle*: a reason why that is unsafe without an operator. If there
+//! is none, the backend calls [`recover`]. A [`RelayView`] is the relay's stored state together
+//! with its slot and table descriptions.
 
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Settings, SqlSession, functions};
@@ -16,11 +18,12 @@ use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may have been
-/// dropped on purpose.
+/// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not
+/// count, because it may have been dropped on purpose.
 ///
-/// The result is also `false` if the stored progress is unreliable. That is the case if the state is not *trusted*, because it was
-/// restored from a dump, or not *current*, because an earlier release of pgoutbox has run without updating it.
+/// The result is also `false` if the stored progress is unreliable. That is the case if the state
+/// is not *trusted*, because it was restored from a dump, or not *current*, because an earlier
+/// release of pgoutbox has run without updating it.
 pub fn is_invalidated(view: &RelayView) -> bool {
     view.stored.is_trusted
         && view.stored.current_state().is_some()
@@ -28,8 +31,9 @@ pub fn is_invalidated(view: &RelayView) -> bool {
         && view.slot.as_ref().is_some_and(SlotInfo::is_lost)
 }
 
-/// Returns a cause and its fix if `table` cannot be recovered automatically. Until its new slot exists, the relay polls the table. That
-/// needs read access, a transaction ID column, and an identity column in insertion order. `role` is the relay's database role.
+/// Returns a cause and its fix if `table` cannot be recovered automatically. Until its new slot
+/// exists, the relay polls the table. That needs read access, a transaction ID column, and an
+/// identity column in insertion order. `role` is the relay's database role.
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
@@ -49,9 +53,10 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
 /// Describes the obstacle of the first table that has one.
 pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
-        // Adding an identity or transaction ID column rewrites the table, after which every old row can count as
-        // unprocessed. To detect a new column, the current attribute numbers are compared with the stored ones: `entry.order` for
-        // the identity column, which orders the events, and `entry.xid_column` for the transaction ID column.
+        // Adding an identity or transaction ID column rewrites the table, after which every old row
+        // can count as unprocessed. To detect a new column, the current attribute numbers
+        // are compared with the stored ones: `entry.order` for the identity column, which
+        // orders the events, and `entry.xid_column` for the transaction ID column.
         let stored_entry = view.stored.current_state().and_then(|state| state.entry(table.oid));
         let has_new_columns = stored_entry.is_some_and(|entry| {
             let has_new_identity_column = entry.order != table.order_attnum();
@@ -68,8 +73,8 @@ pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     })
 }
 
-/// Describes the first obstacle: a second primary, an unfinished reshard or an unsuitable table. `None` means that the
-/// slot can be recovered automatically.
+/// Describes the first obstacle: a second primary, an unfinished reshard or an unsuitable table.
+/// `None` means that the slot can be recovered automatically.
 pub async fn obstacle(
     session: &SqlSession,
     settings: &Settings,
@@ -78,7 +83,8 @@ pub async fn obstacle(
     // The members are the relays that form this relay's set of shards.
     let shards = Members::read(session, view.stored.set_name()).await?;
     let unfinished_reshard = shards.status().and_then(|status| status.unfinished_reshard());
-    // This asks the other configured hosts whether they are primaries too. A `StandbySlot` is the result for one such host.
+    // This asks the other configured hosts whether they are primaries too. A `StandbySlot` is the
+    // result for one such host.
     let second_primary =
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
     if let Some(advice) = second_primary.or(unfinished_reshard) {
@@ -87,8 +93,9 @@ pub async fn obstacle(
     Ok(first_table_obstacle(view, &settings.user))
 }
 
-/// Records in the stored state that the relay must backfill its tables and replace the slot. Returns `false`, and changes
-/// nothing, if another instance has already done so or the slot was dropped meanwhile.
+/// Records in the stored state that the relay must backfill its tables and replace the slot.
+/// Returns `false`, and changes nothing, if another instance has already done so or the slot was
+/// dropped meanwhile.
 pub async fn recover(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -101,10 +108,12 @@ pub async fn recover(
     }
 
     let RelayView { mut state, catalog, .. } = view;
-    // The audit expects receipts only for the rows after a table's receipt horizon. A table that has no horizon gets one as of now.
+    // The audit expects receipts only for the rows after a table's receipt horizon. A table that
+    // has no horizon gets one as of now.
     state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
     state.recover_invalidated_slot(functions::wal_end(session).await?, Timestamp::now());
-    // Taking ownership fences any session that is still running, so that it cannot overwrite the new state.
+    // Taking ownership fences any session that is still running, so that it cannot overwrite the
+    // new state.
     transaction.take_ownership(&mut state, &catalog).await?;
     transaction.commit(&state).await?;
     Ok(true)

@@ -1,7 +1,9 @@
-//! Checks the server for the preflight: its version, whether it is a primary, and its replication settings.
+//! Checks the server for the preflight: its version, whether it is a primary, and its replication
+//! settings.
 //!
-//! Versions are values of `server_version_num`. A finding's class says whether the problem passes by itself (`Transient`),
-//! needs an operator (`Fixable`), or makes retrying pointless (`Definite`).
+//! Versions are values of `server_version_num`. A finding's class says whether the problem passes
+//! by itself (`Transient`), needs an operator (`Fixable`), or makes retrying pointless
+//! (`Definite`).
 
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
@@ -23,7 +25,8 @@ const MIN_SUPPORTED_VERSION: i32 = 150_000;
 const ORIGIN_OPTION_VERSION: i32 = 160_000;
 /// The first version that this release was not tested with.
 const FIRST_UNTESTED_VERSION: i32 = 200_000;
-/// The first version in which the default `wal_level = replica` suffices, because a logical slot raises the level.
+/// The first version in which the default `wal_level = replica` suffices, because a logical slot
+/// raises the level.
 const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
 
 const SERVER_STATE_SQL: &str = "\
@@ -43,7 +46,8 @@ SELECT current_setting('max_wal_senders')::bigint,
        coalesce(current_setting('synchronized_standby_slots', true), ''),
        current_setting('server_version_num')::integer";
 
-/// Checks that the server is a primary with a suitable version and `wal_level`. If not, the finding is an error.
+/// Checks that the server is a primary with a suitable version and `wal_level`. If not, the finding
+/// is an error.
 pub async fn check_server(
     session: &SqlSession,
     settings: &Settings,
@@ -68,7 +72,8 @@ fn suitability(
     subject: &str,
 ) -> Finding {
     if in_recovery {
-        // This is transient: in a failover, the address often points to the standby before it is promoted.
+        // This is transient: in a failover, the address often points to the standby before it is
+        // promoted.
         return Finding::error(
             subject,
             "is a standby (in recovery); the relay requires the primary",
@@ -85,7 +90,8 @@ fn suitability(
     let needed = if version_number >= DYNAMIC_WAL_LEVEL_VERSION { "replica" } else { "logical" };
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
         let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
-        // `wal_level = minimal` requires `max_wal_senders = 0`, so the fix must also restore that setting's default of 10.
+        // `wal_level = minimal` requires `max_wal_senders = 0`, so the fix must also restore that
+        // setting's default of 10.
         let mut changes = vec![("wal_level", needed)];
         if wal_level == "minimal" {
             changes.push(("max_wal_senders", "10"));
@@ -105,8 +111,9 @@ fn suitability(
     Finding::ok(subject, format!("PostgreSQL {version}, wal_level {wal_level}"))
 }
 
-/// Checks that a walsender and a slot are available, how long the server keeps WAL for a stopped relay, and that the relay
-/// and the standby servers do not block each other. `slot` is the relay's slot, if it exists.
+/// Checks that a walsender and a slot are available, how long the server keeps WAL for a stopped
+/// relay, and that the relay and the standby servers do not block each other. `slot` is the relay's
+/// slot, if it exists.
 pub async fn check_replication_settings(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -116,7 +123,8 @@ pub async fn check_replication_settings(
         session.query_one("reading the server's settings", REPLICATION_SETTINGS_SQL, &[]).await?;
 
     let mut findings = Vec::new();
-    // No spare walsender is needed while another client holds the relay's slot: releasing the slot also frees that client's walsender.
+    // No spare walsender is needed while another client holds the relay's slot: releasing the slot
+    // also frees that client's walsender.
     if slot.is_none_or(|slot| slot.holder.is_none()) {
         let limit = row.get(0);
         let used = row.get(1);
@@ -134,7 +142,8 @@ pub async fn check_replication_settings(
         ));
     }
 
-    // Only a configured slot outlives the relay. Without one, the slot is temporary, and these two settings do not matter.
+    // Only a configured slot outlives the relay. Without one, the slot is temporary, and these two
+    // settings do not matter.
     if let Some(name) = &config.source.slot {
         let timeout: &str = row.get(5);
         if timeout != "0" {
@@ -199,7 +208,8 @@ fn check_streaming_support(source: &PostgresConfig, version: i32) -> Option<Find
     })
 }
 
-/// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view that lists what counts against it.
+/// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view
+/// that lists what counts against it.
 fn check_capacity(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
     let fix = format!(
         "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
@@ -209,8 +219,8 @@ fn check_capacity(setting: &str, limit: i64, used: i64, view: &str) -> Option<Fi
     (used >= limit).then(|| finding.fix(fix).class(FailureClass::Transient))
 }
 
-/// Returns an error if `setting`, the value of `synchronous_standby_names`, matches the relay. Every commit would then wait
-/// for the broker.
+/// Returns an error if `setting`, the value of `synchronous_standby_names`, matches the relay.
+/// Every commit would then wait for the broker.
 fn check_synchronous_standby_names(setting: &str, application_name: &str) -> Option<Finding> {
     let matching_name = matching_standby_name(setting, application_name)?;
     let message = format!(
@@ -220,8 +230,9 @@ fn check_synchronous_standby_names(setting: &str, application_name: &str) -> Opt
     Some(Finding::error("`synchronous_standby_names`", message).remedy(list_standbys_by_name()))
 }
 
-/// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive. The server streams from a
-/// failover slot only what that standby has received. `others` lists the slots whose standbys are connected, for the fix.
+/// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive.
+/// The server streams from a failover slot only what that standby has received. `others` lists the
+/// slots whose standbys are connected, for the fix.
 fn check_standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
         None => ("does not exist", FailureClass::Fixable),

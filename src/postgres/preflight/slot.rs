@@ -1,7 +1,9 @@
-//! Checks the configured slot, the relay's stored state, and the *state tables* in the schema `pgoutbox` that hold it.
+//! Checks the configured slot, the relay's stored state, and the *state tables* in the schema
+//! `pgoutbox` that hold it.
 //!
-//! The preflight and `init` use this module. Slot and state together yield a [`Decision`]: whether and how the relay can
-//! start. A [`RelayView`] is the stored state together with the descriptions of the outbox tables.
+//! The preflight and `init` use this module. Slot and state together yield a [`Decision`]: whether
+//! and how the relay can start. A [`RelayView`] is the stored state together with the descriptions
+//! of the outbox tables.
 //!
 //! | Decision | Meaning |
 //! |---|---|
@@ -10,8 +12,9 @@
 //! | `RunFromTables` | The relay first backfills its tables, and creates its slot afterwards |
 //! | `NotInitialized`, `Stop` | The relay cannot start until it has been initialized or recovered |
 //!
-//! A finding's *subject* is the object that it is about, such as "slot `orders`". `Finding::from_failure_with_leading_subject` takes the
-//! subject from the start of the failure's message.
+//! A finding's *subject* is the object that it is about, such as "slot `orders`".
+//! `Finding::from_failure_with_leading_subject` takes the subject from the start of the failure's
+//! message.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -30,8 +33,8 @@ const MAY_PARK_SQL: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
 FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege";
 
-/// Checks the slot `name` and the stored state, and records the results in `preflight`. Its `decision` stays `None` if
-/// the state tables are unusable.
+/// Checks the slot `name` and the stored state, and records the results in `preflight`. Its
+/// `decision` stays `None` if the state tables are unusable.
 pub async fn check(
     context: &Context<'_>,
     name: &str,
@@ -41,7 +44,8 @@ pub async fn check(
         preflight;
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
-        // The oldest format records only that the slot existed. The relay can stream with it, but not park events or run retention.
+        // The oldest format records only that the slot existed. The relay can stream with it, but
+        // not park events or run retention.
         StateFormat::V0 => {
             let finding =
                 Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());
@@ -59,8 +63,9 @@ pub async fn check(
         }
         None => {
             *view = context.view().await?;
-            // Another instance may have created a new slot after the query above, and recorded it in the state that was just read.
-            // The slot is therefore read again before it is reported as missing or lost.
+            // Another instance may have created a new slot after the query above, and recorded it
+            // in the state that was just read. The slot is therefore read again before
+            // it is reported as missing or lost.
             if slot.as_ref().is_none_or(SlotInfo::is_lost) {
                 *slot = slot::describe(context.session, name).await?;
             }
@@ -112,7 +117,8 @@ pub async fn check(
                 findings.push(finding.fix(format!("`{INIT}`")));
             }
         }
-        // There is no decision if the state tables are unusable. That error was reported above, and must be fixed before the slot.
+        // There is no decision if the state tables are unusable. That error was reported above, and
+        // must be fixed before the slot.
         (None, None) if decision.is_none() => {}
         // The relay starts with a backfill, and needs no slot until that backfill has caught up.
         (None, _) => {
@@ -123,8 +129,9 @@ pub async fn check(
     Ok(())
 }
 
-/// Decides how the relay starts, from the slot `name` and the stored state. Also returns the failure that prevents the
-/// start, if any. `found` and `view` are `None` if the slot or the state does not exist.
+/// Decides how the relay starts, from the slot `name` and the stored state. Also returns the
+/// failure that prevents the start, if any. `found` and `view` are `None` if the slot or the state
+/// does not exist.
 pub async fn decide_start(
     context: &Context<'_>,
     name: &str,
@@ -135,11 +142,13 @@ pub async fn decide_start(
     let decision = store::decide_start(context.session, source, view, found.is_some()).await?;
     let start_failure = match &decision {
         Decision::NotInitialized(failure) => Some(failure.clone()),
-        // The fix of `failure` is a recovery, which is impossible while another database has the slot's name.
+        // The fix of `failure` is a recovery, which is impossible while another database has the
+        // slot's name.
         Decision::Stop(failure) => found
             .and_then(|slot| foreign_slot_failure(name, slot, &context.settings.dbname))
             .or_else(|| Some(failure.clone())),
-        // The relay replaces the slot after its backfill, so it does not matter whether the slot is lost.
+        // The relay replaces the slot after its backfill, so it does not matter whether the slot is
+        // lost.
         Decision::RunFromTables => {
             found.and_then(|slot| slot_incompatibility(name, slot, &context.settings.dbname))
         }
@@ -165,7 +174,8 @@ pub fn gap_finding(slot: &str, gap: TableGap) -> Finding {
     }
 }
 
-/// Returns an error finding if a state table is missing or outdated, or the role lacks privileges on it.
+/// Returns an error finding if a state table is missing or outdated, or the role lacks privileges
+/// on it.
 pub async fn check_state_tables(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let session = context.session;
     for (name, state) in store::table_states(session).await? {
@@ -222,7 +232,8 @@ async fn unusable_slot_failure(
     Ok(Some(lost.fix(unprocessed.fix()).repaired_by_recovery()))
 }
 
-/// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase decoding.
+/// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase
+/// decoding.
 pub fn slot_incompatibility(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
     if let Some(failure) = foreign_slot_failure(name, slot, database) {
         return Some(failure);
@@ -241,8 +252,8 @@ pub fn slot_incompatibility(name: &str, slot: &SlotInfo, database: &str) -> Opti
     )))
 }
 
-/// Returns a failure if the slot belongs to another database. The fix must not suggest dropping it, because a staging copy
-/// finds production's slot in this way.
+/// Returns a failure if the slot belongs to another database. The fix must not suggest dropping it,
+/// because a staging copy finds production's slot in this way.
 fn foreign_slot_failure(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
     let owner = slot.database.as_deref().filter(|owner| *owner != database)?;
     let message = format!("slot `{name}` belongs to the database `{owner}`, not to `{database}`");
@@ -252,7 +263,8 @@ fn foreign_slot_failure(name: &str, slot: &SlotInfo, database: &str) -> Option<F
     )))
 }
 
-/// Describes the usable slot `name`. The finding is a warning if a client other than the relay `relay` holds the slot.
+/// Describes the usable slot `name`. The finding is a warning if a client other than the relay
+/// `relay` holds the slot.
 fn slot_status_finding(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
     let subject = format!("slot `{name}`");
     let failover = if slot.failover { ", failover" } else { "" };

@@ -1,5 +1,6 @@
-//! Checks the outbox tables of a relay in WAL mode: that they have the configured columns, that the role may read them,
-//! and that the publication covers them. The preflight and `init` use this module.
+//! Checks the outbox tables of a relay in WAL mode: that they have the configured columns, that the
+//! role may read them, and that the publication covers them. The preflight and `init` use this
+//! module.
 
 use std::time::Duration;
 
@@ -21,15 +22,17 @@ use crate::routing::Router;
 /// Why the preflight runs, which decides how strictly it treats a table's current columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PreflightPurpose {
-    /// The setup is validated for future rows, as by `pgoutbox check`. A missing column is an error.
+    /// The setup is validated for future rows, as by `pgoutbox check`. A missing column is an
+    /// error.
     Validate,
-    /// A relay is starting. A missing column is only a warning, because older rows in the WAL may still have it. The
-    /// first row without it cannot be delivered.
+    /// A relay is starting. A missing column is only a warning, because older rows in the WAL may
+    /// still have it. The first row without it cannot be delivered.
     Start,
 }
 
-/// Checks every table and then the publication, and records the results in `preflight`. The publication is skipped if
-/// a table's columns do not match the configuration, because the columns that it must include are then unknown.
+/// Checks every table and then the publication, and records the results in `preflight`. The
+/// publication is skipped if a table's columns do not match the configuration, because the columns
+/// that it must include are then unknown.
 pub async fn check(
     context: &Context<'_>,
     router: &Router,
@@ -49,14 +52,16 @@ pub async fn check(
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
         let denied = check_select_privilege(context, table).await?;
-        // `tables` starts with the tables that are configured by name. The rest were found by a pattern, such as one that matches each
-        // tenant's outbox. An error in one of those must not keep the relay from serving the others.
+        // `tables` starts with the tables that are configured by name. The rest were found by a
+        // pattern, such as one that matches each tenant's outbox. An error in one of those
+        // must not keep the relay from serving the others.
         let is_named = index < source.tables.len();
         let severity = if is_named { Level::Error } else { Level::Warning };
         findings.extend(denied.map(|denied| Finding { severity, ..denied }));
     }
 
-    // Logical messages can be checked in advance only if their shape does not depend on their content.
+    // Logical messages can be checked in advance only if their shape does not depend on their
+    // content.
     for shape in source.messages.iter().filter_map(fixed_shape) {
         if let Err(error) = router.check_columns(&shape) {
             let subject = format!("logical message `{}`", shape.table);
@@ -66,7 +71,8 @@ pub async fn check(
 
     let all_tables_match_config = columns_needed.len() == tables.len();
     if all_tables_match_config {
-        // If the relay is a shard, its publication must have these row filters, which select the shard's rows.
+        // If the relay is a shard, its publication must have these row filters, which select the
+        // shard's rows.
         let filters = catalog.shard_predicates();
         let mut coverage =
             publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
@@ -82,8 +88,9 @@ pub async fn check(
     Ok(())
 }
 
-/// Determines how well the publication covers the configured tables. Fails if a table lacks a column that the
-/// configuration refers to. `catalog` gives only the tables' columns, so it may predate a change to the publication.
+/// Determines how well the publication covers the configured tables. Fails if a table lacks a
+/// column that the configuration refers to. `catalog` gives only the tables' columns, so it may
+/// predate a change to the publication.
 pub async fn coverage(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -100,8 +107,8 @@ pub async fn coverage(
     publication::coverage(session, &config.source, &tables, &columns_needed, &filters).await
 }
 
-/// Returns the names of the columns that events are built from, which the publication must include. `shape` has no columns
-/// if the table does not exist, which the check of the publication reports.
+/// Returns the names of the columns that events are built from, which the publication must include.
+/// `shape` has no columns if the table does not exist, which the check of the publication reports.
 fn required_columns(
     router: &Router,
     table: &TableConfig,
@@ -111,7 +118,8 @@ fn required_columns(
     if let Some(hold) = shape.bindings.hold.as_ref().filter(|hold| hold.may_be_typo) {
         router.check_columns(shape).map_err(|error| hold.explain(Failure::from(error)))?;
     }
-    // `Preflight::check_columns` reports any other hold. It must not prevent a start, because older rows can still be delivered.
+    // `Preflight::check_columns` reports any other hold. It must not prevent a start, because older
+    // rows can still be delivered.
     if shape.columns.is_empty() || shape.bindings.hold.is_some() {
         return Ok(router.columns_needed(shape));
     }
@@ -127,14 +135,16 @@ fn required_columns(
     Ok(router.columns_needed(shape))
 }
 
-/// Reports what the publication omits, or that it covers every table. Also warns about missing replica identities.
+/// Reports what the publication omits, or that it covers every table. Also warns about missing
+/// replica identities.
 fn coverage_findings(
     source: &PostgresConfig,
     tables: &[TableConfig],
     coverage: &Coverage,
 ) -> Vec<Finding> {
     let publication = &source.publication;
-    // Each omission is a failure whose message begins with the object concerned, which becomes the subject of its finding.
+    // Each omission is a failure whose message begins with the object concerned, which becomes the
+    // subject of its finding.
     let mut findings: Vec<_> =
         coverage.omissions.iter().map(Finding::from_failure_with_leading_subject).collect();
     if findings.is_empty() {
@@ -172,8 +182,9 @@ fn restriction_finding((table, restriction): &(TableName, String)) -> Finding {
     Finding::ok(format!("table `{table}`"), format!("is published {restriction}"))
 }
 
-/// Warns that the application's updates or deletes on `table` will fail, because the publication publishes them.
-/// `without_identity` lists the table itself, or those of its partitions, that lack a replica identity.
+/// Warns that the application's updates or deletes on `table` will fail, because the publication
+/// publishes them. `without_identity` lists the table itself, or those of its partitions, that lack
+/// a replica identity.
 pub fn replica_identity_warning(
     source: &PostgresConfig,
     (table, without_identity): &(TableName, Vec<TableName>),
@@ -183,7 +194,8 @@ pub fn replica_identity_warning(
         "has no primary key or replica identity, but publication `{publication}` publishes \
          updates or deletes: the application's UPDATE or DELETE statements will fail"
     );
-    // If the relay itself needs updates or deletes, the table must get a replica identity. Otherwise the publication can omit them.
+    // If the relay itself needs updates or deletes, the table must get a replica identity.
+    // Otherwise the publication can omit them.
     let required_operations = publication::required_operations(source);
     let fix =
         if required_operations.iter().any(|operation| ["update", "delete"].contains(operation)) {
@@ -201,8 +213,8 @@ pub fn replica_identity_warning(
     Finding::warning(format!("table `{table}`"), message).fix(fix)
 }
 
-/// Returns an error finding if the role may not read the table. It tries a `SELECT`, because a catalog query would miss
-/// some ways of granting privileges.
+/// Returns an error finding if the role may not read the table. It tries a `SELECT`, because a
+/// catalog query would miss some ways of granting privileges.
 pub async fn check_select_privilege(
     context: &Context<'_>,
     table: &TableConfig,
@@ -214,7 +226,8 @@ pub async fn check_select_privilege(
     let Err(failure) = context.session.execute("reading the table", limits, &sql).await else {
         return Ok(None);
     };
-    // A schema migration may have locked the table. The check is then skipped, so that the lock does not keep the relay from starting.
+    // A schema migration may have locked the table. The check is then skipped, so that the lock
+    // does not keep the relay from starting.
     if failure.is(SqlState::LOCK_NOT_AVAILABLE) {
         return Ok(None);
     }

@@ -1,8 +1,10 @@
-//! Opens a blocking connection in replication mode, and runs commands on it until streaming (CopyBoth) begins.
+//! Opens a blocking connection in replication mode, and runs commands on it until streaming
+//! (CopyBoth) begins.
 //!
-//! It uses only the simple query protocol, because a walsender supports no other (PostgreSQL manual, "Streaming
-//! Replication Protocol"). By default, each command may take as long as `connect_timeout`. After a failure, the
-//! connection must be discarded. The parameter `action` completes the error message "cannot …".
+//! It uses only the simple query protocol, because a walsender supports no other (PostgreSQL
+//! manual, "Streaming Replication Protocol"). By default, each command may take as long as
+//! `connect_timeout`. After a failure, the connection must be discarded. The parameter `action`
+//! completes the error message "cannot …".
 //!
 //! The submodule `open` connects the socket and negotiates TLS, and `login` authenticates.
 
@@ -31,26 +33,31 @@ use crate::postgres::client::{
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// No response before CopyBoth comes near this size, so a larger one means that the peer is not PostgreSQL.
+/// No response before CopyBoth comes near this size, so a larger one means that the peer is not
+/// PostgreSQL.
 const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
-/// How many round trips to measure. Only the shortest is used, because load on either host can prolong the others.
+/// How many round trips to measure. Only the shortest is used, because load on either host can
+/// prolong the others.
 const ROUND_TRIP_SAMPLES: usize = 8;
 /// Bounds the memory for a result. The queries on this connection return one or two rows.
 const MAX_RESULT_ROWS: usize = 100;
-/// The crate `postgres-protocol` cannot parse a CopyBothResponse. A CopyOutResponse has the same fields, so `read_message` replaces
-/// this tag with that of a CopyOutResponse before parsing.
+/// The crate `postgres-protocol` cannot parse a CopyBothResponse. A CopyOutResponse has the same
+/// fields, so `read_message` replaces this tag with that of a CopyOutResponse before parsing.
 const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
 /// Applies two settings that depend on the server, and so cannot be in the startup message:
 ///
-/// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The walsender keeps an internal
-///   transaction open while it sends a large transaction, so backpressure from a slow broker could trigger that timeout.
-/// - It turns off encoding conversion for an SQL_ASCII database, which would refuse to send bytes that are not UTF-8.
+/// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The
+///   walsender keeps an internal transaction open while it sends a large transaction, so
+///   backpressure from a slow broker could trigger that timeout.
+/// - It turns off encoding conversion for an SQL_ASCII database, which would refuse to send bytes
+///   that are not UTF-8.
 const CONDITIONAL_SETTINGS_SQL: &str = "\
 SELECT pg_catalog.set_config(name, CASE name WHEN 'client_encoding' THEN 'SQL_ASCII' ELSE '0' END, false)
 FROM pg_catalog.pg_settings
 WHERE name = 'transaction_timeout'
    OR name = 'client_encoding' AND pg_catalog.current_setting('server_encoding') = 'SQL_ASCII'";
-/// Returns the walsender's process ID, and its `wal_sender_timeout` in milliseconds (0 if disabled).
+/// Returns the walsender's process ID, and its `wal_sender_timeout` in milliseconds (0 if
+/// disabled).
 const WALSENDER_INFO_SQL: &str = "\
 SELECT pg_catalog.pg_backend_pid(), setting
 FROM pg_catalog.pg_settings
@@ -81,8 +88,8 @@ pub struct Identity {
 }
 
 impl Connection {
-    /// Logs in to the first suitable host of `settings`, and overrides the parameters that affect pgoutput's text format.
-    /// If `wal_sender_timeout` is `None`, the server's setting applies.
+    /// Logs in to the first suitable host of `settings`, and overrides the parameters that affect
+    /// pgoutput's text format. If `wal_sender_timeout` is `None`, the server's setting applies.
     pub fn connect(
         settings: &Settings,
         application_name: &str,
@@ -97,7 +104,8 @@ impl Connection {
                     servers.record_success(&server);
                     return Ok(connection);
                 }
-                // The next host is tried, unless the failure needs an operator, as a wrong password does.
+                // The next host is tried, unless the failure needs an operator, as a wrong password
+                // does.
                 Err(failure) => servers.record_failure(&server, failure)?,
             }
         }
@@ -113,7 +121,8 @@ impl Connection {
         Self::from_transport(transport, settings, (application_name, wal_sender_timeout), deadline)
     }
 
-    /// Logs in to the server at the other end of `transport`, checks `target_session_attrs`, and configures the session.
+    /// Logs in to the server at the other end of `transport`, checks `target_session_attrs`, and
+    /// configures the session.
     pub(super) fn from_transport(
         transport: Transport,
         settings: &Settings,
@@ -130,7 +139,8 @@ impl Connection {
             if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
                 return failure;
             }
-            // The fix mentions Amazon RDS too, because the provider cannot be detected without a session.
+            // The fix mentions Amazon RDS too, because the provider cannot be detected without a
+            // session.
             let role = escape_identifier(&settings.user);
             failure.fix(format!(
                 "`ALTER ROLE {role} REPLICATION` (on Amazon RDS, grant rds_replication instead)"
@@ -145,7 +155,8 @@ impl Connection {
             settings.check_server_role(in_recovery, is_read_only)?;
         }
 
-        // A pooler could pass the changed settings on to its other clients. `REQUIRE_DIRECT_SQL` prevents that by failing behind a pooler.
+        // A pooler could pass the changed settings on to its other clients. `REQUIRE_DIRECT_SQL`
+        // prevents that by failing behind a pooler.
         let sql = format!("{REQUIRE_DIRECT_SQL}; {CONDITIONAL_SETTINGS_SQL}");
         connection
             .query("set session parameters", &sql)
@@ -195,7 +206,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the LSN at which `timeline` ended, or `None` if `current_timeline` does not descend from it.
+    /// Returns the LSN at which `timeline` ended, or `None` if `current_timeline` does not descend
+    /// from it.
     pub fn end_of_timeline(
         &mut self,
         timeline: u32,
@@ -207,7 +219,8 @@ impl Connection {
         // The row holds the name of the history file, and then its content.
         let history = row.get(1).and_then(Option::as_deref).unwrap_or_default();
 
-        // The history file has one line for each earlier timeline: its number, its end and the reason for the switch.
+        // The history file has one line for each earlier timeline: its number, its end and the
+        // reason for the switch.
         Ok(history.lines().find_map(|line| {
             let mut fields = line.split_whitespace();
             let number: u32 = fields.next()?.parse().ok()?;
@@ -234,8 +247,8 @@ impl Connection {
         self.read_until_ready(action, Instant::now() + timeout)
     }
 
-    /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The command has its own `timeout`, because the server may read much WAL
-    /// before it answers.
+    /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The command has its own `timeout`,
+    /// because the server may read much WAL before it answers.
     pub(super) fn start_copy_both(&mut self, sql: &str, timeout: Duration) -> Result<(), Failure> {
         let action = "start replication";
         self.send(action, |out| frontend::query(sql, out))?;
@@ -309,7 +322,8 @@ impl Connection {
         }
     }
 
-    /// Reads from the socket into `inbound` once. A read that times out succeeds, and the next call checks the deadline.
+    /// Reads from the socket into `inbound` once. A read that times out succeeds, and the next call
+    /// checks the deadline.
     fn read_some(&mut self, action: &str, deadline: Instant) -> Result<(), Failure> {
         let time_left = deadline.saturating_duration_since(Instant::now());
         if time_left.is_zero() {
@@ -341,7 +355,8 @@ pub(super) fn is_timeout(error: &io::Error) -> bool {
     )
 }
 
-/// Converts an I/O error into a failure. It is transient, unless it is a TLS error that an operator must fix.
+/// Converts an I/O error into a failure. It is transient, unless it is a TLS error that an operator
+/// must fix.
 pub(super) fn connection_failure(action: &str, error: io::Error) -> Failure {
     let fix = client::tls::rejection_fix(&error);
     let what = match is_timeout(&error) {

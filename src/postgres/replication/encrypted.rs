@@ -1,7 +1,8 @@
 //! Provides TLS for the blocking socket of the replication connection.
 //!
-//! The walsender sends one TLS record per message, and OpenSSL reads each record's header and body separately. To avoid
-//! two system calls per message, OpenSSL reads from a memory buffer, which one system call fills with many records.
+//! The walsender sends one TLS record per message, and OpenSSL reads each record's header and body
+//! separately. To avoid two system calls per message, OpenSSL reads from a memory buffer, which one
+//! system call fills with many records.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -11,7 +12,8 @@ use openssl::ssl::{self, ErrorCode, Ssl, SslRef, SslStream};
 /// The maximum size of one read from the socket.
 const INBOUND_BUFFER_BYTES: usize = 128 * 1024;
 
-/// The TLS state of a connection. It does not own the socket, which the caller passes to each method.
+/// The TLS state of a connection. It does not own the socket, which the caller passes to each
+/// method.
 #[derive(Debug)]
 pub(super) struct BufferedTls(SslStream<Records>);
 
@@ -25,8 +27,8 @@ impl BufferedTls {
         self.0.ssl()
     }
 
-    /// Advances the handshake with the bytes received so far. Returns its result, or `None` if the caller must call
-    /// [`Self::receive`] and try again. The outer error comes from the socket.
+    /// Advances the handshake with the bytes received so far. Returns its result, or `None` if the
+    /// caller must call [`Self::receive`] and try again. The outer error comes from the socket.
     pub(super) fn continue_handshake(
         &mut self,
         socket: &mut impl Write,
@@ -41,8 +43,8 @@ impl BufferedTls {
         }
     }
 
-    /// Reads from the socket once, and returns the number of bytes, or 0 at end of file. It overwrites the inbound buffer,
-    /// so OpenSSL must have consumed all of that.
+    /// Reads from the socket once, and returns the number of bytes, or 0 at end of file. It
+    /// overwrites the inbound buffer, so OpenSSL must have consumed all of that.
     pub(super) fn receive(&mut self, socket: &mut impl Read) -> io::Result<usize> {
         let records = self.0.get_mut();
         let read = socket.read(&mut records.inbound)?;
@@ -50,7 +52,8 @@ impl BufferedTls {
         Ok(read)
     }
 
-    /// Decrypts as much buffered data as fits into `buffer`. It reads from the socket only while it has decrypted nothing.
+    /// Decrypts as much buffered data as fits into `buffer`. It reads from the socket only while it
+    /// has decrypted nothing.
     pub(super) fn read(&mut self, socket: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while let Some(room) = buffer.get_mut(filled..)
@@ -84,7 +87,8 @@ impl BufferedTls {
     }
 }
 
-/// Buffers the encrypted bytes between OpenSSL and the socket. A read fails with `WouldBlock` when none are left.
+/// Buffers the encrypted bytes between OpenSSL and the socket. A read fails with `WouldBlock` when
+/// none are left.
 struct Records {
     inbound: Box<[u8]>,
     /// The part of `inbound` that OpenSSL has not read yet.
@@ -131,7 +135,8 @@ mod tests {
 
     use super::*;
 
-    /// Completes a handshake, and returns the client's TLS state, the client's socket and the server's stream.
+    /// Completes a handshake, and returns the client's TLS state, the client's socket and the
+    /// server's stream.
     fn connected() -> (BufferedTls, UnixStream, SslStream<UnixStream>) {
         let self_signed = rcgen::generate_simple_self_signed(["db".to_owned()]).unwrap();
         let key = PKey::private_key_from_der(&self_signed.signing_key.serialize_der()).unwrap();

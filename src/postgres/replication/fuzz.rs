@@ -1,7 +1,7 @@
 //! Provides the fuzz targets of the replication client, which `fuzz/` and `tests/fuzz.rs` call.
 //!
-//! Each target treats its input as the bytes that a server sent. The client must accept them or return an error, and must
-//! never panic.
+//! Each target treats its input as the bytes that a server sent. The client must accept them or
+//! return an error, and must never panic.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -24,10 +24,12 @@ use crate::primitives::window::Window;
 const LOGIN_PARAMETERS: (&str, Option<Duration>) = ("fuzz", None);
 /// The input is truncated to this size. It fits into a socket's buffer, so writing it never blocks.
 const MAX_INPUT_BYTES: usize = 64 * 1024;
-/// The fuzzer's seed inputs include recorded logins. In these, this text stands for the client's SCRAM nonce, which differs on each run.
+/// The fuzzer's seed inputs include recorded logins. In these, this text stands for the client's
+/// SCRAM nonce, which differs on each run.
 pub const NONCE_PLACEHOLDER: &str = "THE-NONCE-OF-THE-CLIENT-";
 
-/// This timeout never expires, because the whole input and its end are in the socket before the client reads.
+/// This timeout never expires, because the whole input and its end are in the socket before the
+/// client reads.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fuzzes the login and `IDENTIFY_SYSTEM`, and asserts that no error reveals the password.
@@ -50,8 +52,8 @@ pub fn login(bytes: &[u8]) {
     replay_scram(bytes);
 }
 
-/// Replays the SCRAM messages in `bytes` with the client's real nonce. In [`login`], the wrong nonce ends the exchange
-/// at its first step.
+/// Replays the SCRAM messages in `bytes` with the client's real nonce. In [`login`], the wrong
+/// nonce ends the exchange at its first step.
 fn replay_scram(bytes: &[u8]) {
     let mut client = ScramSha256::new(b"hush-hush", ChannelBinding::unsupported());
     let client_first_message = String::from_utf8_lossy(client.message()).into_owned();
@@ -66,7 +68,8 @@ fn replay_scram(bytes: &[u8]) {
     bytes.splice(at..at + NONCE_PLACEHOLDER.len(), client_nonce.bytes());
     let mut bytes = BytesMut::from(&*bytes);
 
-    // Only complete messages are parsed, because the parser would allocate whatever length a truncated one declares.
+    // Only complete messages are parsed, because the parser would allocate whatever length a
+    // truncated one declares.
     let has_complete_message = |bytes: &[u8]| {
         let Ok(Some(header)) = Header::parse(bytes) else { return false };
         usize::try_from(header.len()).is_ok_and(|length| length < bytes.len())
@@ -84,8 +87,9 @@ fn replay_scram(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes the replication stream, from the CopyBothResponse on. Oversized messages have their own parser, so the input
-/// is read twice: with a size limit that most messages exceed, and with one that all of them meet.
+/// Fuzzes the replication stream, from the CopyBothResponse on. Oversized messages have their own
+/// parser, so the input is read twice: with a size limit that most messages exceed, and with one
+/// that all of them meet.
 pub fn replication(bytes: &[u8]) {
     for max_message_bytes in [64, MAX_INPUT_BYTES] {
         drop(read_stream_until_error(bytes, max_message_bytes));
@@ -106,14 +110,15 @@ fn read_stream_until_error(bytes: &[u8], max_message_bytes: usize) -> Result<(),
     )?;
     loop {
         while stream.next_frame()?.is_some() {}
-        // `fill` reserves space in the memory window and reads from the socket. Every frame has been dropped, so there must be space.
-        // At the end of the input, `fill` fails and ends the loop.
+        // `fill` reserves space in the memory window and reads from the socket. Every frame has
+        // been dropped, so there must be space. At the end of the input, `fill` fails and
+        // ends the loop.
         assert_eq!(stream.fill()?, FillOutcome::Received, "nobody else holds the window");
     }
 }
 
-/// Returns the socket of a fake server that has sent `bytes` and an end of file, and the client's transport. The caller
-/// must keep the server's socket open, or the client's writes fail.
+/// Returns the socket of a fake server that has sent `bytes` and an end of file, and the client's
+/// transport. The caller must keep the server's socket open, or the client's writes fail.
 fn fake_server(bytes: &[u8]) -> (UnixStream, Transport) {
     let (client, mut server) = UnixStream::pair().expect("two sockets");
     let written = server.write_all(bytes.get(..MAX_INPUT_BYTES).unwrap_or(bytes));

@@ -1,14 +1,17 @@
-//! Decides how long the replication socket pauses before each read. It does no I/O and reads no clock.
+//! Decides how long the replication socket pauses before each read. It does no I/O and reads no
+//! clock.
 //!
 //! In this module and its submodule, *window* means the TCP receive window, not the relay's memory
 //! window. The walsender sends each pgoutput message separately. While the window is open, each
 //! becomes a packet, which costs the server more than decoding the row. While the window is full,
 //! the server's kernel coalesces them. There are therefore two strategies for reading a backlog:
 //!
-//! - *Filling* uses a small window, and pauses long enough to let it fill. It suits only a nearby server.
+//! - *Filling* uses a small window, and pauses long enough to let it fill. It suits only a nearby
+//!   server.
 //! - *Short pauses* merely avoid a wakeup per message.
 //!
-//! For a nearby server, [`StrategySelector`] measures which is faster. A pause only follows a read that emptied the socket.
+//! For a nearby server, [`StrategySelector`] measures which is faster. A pause only follows a read
+//! that emptied the socket.
 
 mod strategy;
 
@@ -23,16 +26,19 @@ const SHORT_READ_BYTES: usize = 32 * 1024;
 /// The short pause on a Unix socket. It ends before the socket's buffer (208 KiB) can fill.
 const UNIX_SHORT_PAUSE: Duration = Duration::from_micros(200);
 const TCP_SHORT_PAUSE: Duration = Duration::from_micros(500);
-/// The pause within a transaction. It is brief, because a transaction's messages are sent back to back.
+/// The pause within a transaction. It is brief, because a transaction's messages are sent back to
+/// back.
 const MID_TRANSACTION_PAUSE: Duration = Duration::from_micros(50);
 const MAX_FILL_PAUSE: Duration = Duration::from_millis(20);
-/// How much the walsender should produce in one filling pause: several windows, but less than its send buffer.
+/// How much the walsender should produce in one filling pause: several windows, but less than its
+/// send buffer.
 const TARGET_BYTES_PER_PAUSE: usize = 900 * 1024;
 
-/// A server is *nearby* up to this round-trip time. The window must hold one round trip's worth of data, so a more distant server
-/// needs a window that is too large to fill regularly.
+/// A server is *nearby* up to this round-trip time. The window must hold one round trip's worth of
+/// data, so a more distant server needs a window that is too large to fill regularly.
 pub(super) const MAX_NEARBY_ROUND_TRIP: Duration = Duration::from_micros(500);
-/// The smallest window to use. It is well above [`SHORT_READ_BYTES`], or even a read of a full window could count as short.
+/// The smallest window to use. It is well above [`SHORT_READ_BYTES`], or even a read of a full
+/// window could count as short.
 pub(super) const MIN_WINDOW_BYTES: usize = 96 * 1024;
 /// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
 ///
@@ -49,7 +55,8 @@ pub enum PacingMode {
     Immediate,
     /// The rest of a transaction is in flight.
     MidTransaction,
-    /// Commits are frequent, so the next read waits this long to get several. The mode then reverts to `Immediate`.
+    /// Commits are frequent, so the next read waits this long to get several. The mode then reverts
+    /// to `Immediate`.
     Linger(Duration),
     /// The relay is behind, so throughput matters more than latency.
     Backlog,
@@ -82,7 +89,8 @@ impl Pacer {
         Self { mode: PacingMode::Immediate, short_reads: 0, short_pause, fill: None }
     }
 
-    /// Enables the filling strategy. The socket must already have the [buffer size](super::receive_buffer) for this round-trip time.
+    /// Enables the filling strategy. The socket must already have the [buffer
+    /// size](super::receive_buffer) for this round-trip time.
     pub(super) fn enable_window_filling(&mut self, round_trip: Duration) {
         self.fill = Some(WindowFill {
             round_trip,
@@ -122,8 +130,9 @@ impl Pacer {
                 pause
             }
             (PacingMode::Backlog, None) => self.short_pause,
-            // After the first short read, the server's send buffer may still hold data, which arrives one round trip after that read
-            // has opened the window. The next cycle therefore begins only after a second short read.
+            // After the first short read, the server's send buffer may still hold data, which
+            // arrives one round trip after that read has opened the window. The next
+            // cycle therefore begins only after a second short read.
             (PacingMode::Backlog, Some(fill))
                 if self.short_reads == 1 && fill.selector.should_fill_window() =>
             {
@@ -135,7 +144,8 @@ impl Pacer {
 }
 
 impl WindowFill {
-    /// Ends the current cycle and starts the next. Returns the filling pause, or `None` while short pauses are in use.
+    /// Ends the current cycle and starts the next. Returns the filling pause, or `None` while short
+    /// pauses are in use.
     fn next_cycle(&mut self, now: Instant) -> Option<Duration> {
         if let Some((began, bytes)) = self.cycle.replace((now, 0)) {
             let elapsed = now - began;
@@ -161,8 +171,8 @@ mod tests {
     /// Its bytes per microsecond while the window is full, and it only appends to its send buffer.
     const FULL_WINDOW_RATE: usize = 100;
 
-    /// Simulates 60 s of reading a backlog from a server with a send buffer of `send_buffer` bytes. Returns the average
-    /// bytes per microsecond.
+    /// Simulates 60 s of reading a backlog from a server with a send buffer of `send_buffer` bytes.
+    /// Returns the average bytes per microsecond.
     fn simulated_throughput(send_buffer: usize) -> usize {
         let is_unix = false;
         let mut pacer = Pacer::new(is_unix);
@@ -176,8 +186,9 @@ mod tests {
         while now < start + Duration::from_secs(60) {
             // The read itself takes one microsecond.
             let micros = pacer.next_pause(now).as_micros() as usize + 1;
-            // The walsender produces at the slow rate until the window is full, and at the fast rate for the rest of the time. It
-            // blocks once its send buffer is full too.
+            // The walsender produces at the slow rate until the window is full, and at the fast
+            // rate for the rest of the time. It blocks once its send buffer is full
+            // too.
             let open_micros =
                 micros.min(MIN_WINDOW_BYTES.saturating_sub(queued) / OPEN_WINDOW_RATE);
             let produced =
@@ -196,7 +207,8 @@ mod tests {
 
     #[test]
     fn a_backlog_is_read_with_a_full_window() {
-        // With a send buffer of 2 MiB, the throughput is closer to `FULL_WINDOW_RATE` than to `OPEN_WINDOW_RATE`.
+        // With a send buffer of 2 MiB, the throughput is closer to `FULL_WINDOW_RATE` than to
+        // `OPEN_WINDOW_RATE`.
         assert!(simulated_throughput(2 << 20) >= 70, "{}", simulated_throughput(2 << 20));
     }
 

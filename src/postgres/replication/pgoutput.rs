@@ -1,4 +1,5 @@
-//! Defines the messages of the output plugin `pgoutput`, protocol versions 1 and 2, which the WAL reader decodes.
+//! Defines the messages of the output plugin `pgoutput`, protocol versions 1 and 2, which the WAL
+//! reader decodes.
 //!
 //! ```text
 //!  XLogData's payload ──▶ Message::decode ──▶ Message, whose row is a slice of those bytes
@@ -6,10 +7,12 @@
 //!
 //! Everything here follows the PostgreSQL manual, "Logical Replication Message Formats" and
 //! "Logical Streaming Replication Protocol". Protocol 1 sends a transaction only after its commit,
-//! whole and in commit order, so the decoder keeps no state between messages. Protocol 2 also sends large transactions
-//! in blocks while they run. Only the messages that delimit these blocks are decoded, never the changes inside.
+//! whole and in commit order, so the decoder keeps no state between messages. Protocol 2 also sends
+//! large transactions in blocks while they run. Only the messages that delimit these blocks are
+//! decoded, never the changes inside.
 //!
-//! Whatever a server sends, the decoder does not panic, and checks every length before it allocates.
+//! Whatever a server sends, the decoder does not panic, and checks every length before it
+//! allocates.
 
 mod decode;
 
@@ -18,18 +21,22 @@ use bytes::Bytes;
 use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
-/// A pgoutput message, reduced to the fields that the relay needs. Each variant's comment starts with its type byte.
+/// A pgoutput message, reduced to the fields that the relay needs. Each variant's comment starts
+/// with its type byte.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// `B`: the changes that follow were committed together.
     Begin(Transaction),
-    /// `C`: the transaction is complete. `end_lsn` is the end of its commit record, and is the position to confirm.
+    /// `C`: the transaction is complete. `end_lsn` is the end of its commit record, and is the
+    /// position to confirm.
     Commit {
         end_lsn: Lsn,
     },
-    /// `R`: describes a table's columns. It precedes the table's first row, and is repeated whenever they may have changed.
+    /// `R`: describes a table's columns. It precedes the table's first row, and is repeated
+    /// whenever they may have changed.
     Relation(Relation),
-    /// `Y`: names a type that is not built in. It precedes the Relation that uses the type. An empty schema means `pg_catalog`.
+    /// `Y`: names a type that is not built in. It precedes the Relation that uses the type. An
+    /// empty schema means `pg_catalog`.
     Type {
         id: u32,
         schema: String,
@@ -73,12 +80,14 @@ pub enum Streamed {
     Stop,
     /// `c`: the transaction has committed, and its commit record ends at `end_lsn`.
     Commit { xid: u32, end_lsn: Lsn },
-    /// `A`: the subtransaction `subxid` was rolled back, or the whole transaction if both IDs are equal.
+    /// `A`: the subtransaction `subxid` was rolled back, or the whole transaction if both IDs are
+    /// equal.
     Abort { xid: u32, subxid: u32 },
 }
 
-/// A type byte that pgoutput does not use. The relay's replication client discards the content of an oversized logical message while
-/// receiving it. It then replaces the type byte `M` with this one, to tell the decoder that the message ends after the content's length.
+/// A type byte that pgoutput does not use. The relay's replication client discards the content of
+/// an oversized logical message while receiving it. It then replaces the type byte `M` with this
+/// one, to tell the decoder that the message ends after the content's length.
 pub const OMITTED_MESSAGE_TAG: u8 = b'm';
 
 /// The name and columns of a published table.
@@ -95,8 +104,8 @@ pub struct Relation {
 
 /// The reason why some bytes are not a valid pgoutput message.
 ///
-/// Only a broken connection, a broken server or another plugin can cause this error. It ends the stream, because
-/// continuing could skip an event.
+/// Only a broken connection, a broken server or another plugin can cause this error. It ends the
+/// stream, because continuing could skip an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("pgoutput message without a kind byte")]

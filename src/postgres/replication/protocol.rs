@@ -1,6 +1,8 @@
-//! Parses the messages that the server sends on a replication stream, and encodes the client's status updates.
+//! Parses the messages that the server sends on a replication stream, and encodes the client's
+//! status updates.
 //!
-//! `stream` does the I/O. The formats are in the PostgreSQL manual, "Streaming Replication Protocol".
+//! `stream` does the I/O. The formats are in the PostgreSQL manual, "Streaming Replication
+//! Protocol".
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,16 +25,18 @@ pub(super) const FRAME_HEADER_BYTES: usize = 5;
 pub(super) const XLOG_DATA_HEADER_BYTES: usize = 25;
 /// The size of a keepalive: type byte, end LSN, send time and reply flag.
 const KEEPALIVE_BYTES: usize = 18;
-/// The length field of a status update: the field itself, type byte, three LSNs and the time, and reply flag.
+/// The length field of a status update: the field itself, type byte, three LSNs and the time, and
+/// reply flag.
 const STATUS_UPDATE_BYTES: i32 = 4 + 1 + 8 * 4 + 1;
 
 /// One message from the server.
 #[derive(Debug)]
 pub enum Frame {
-    /// XLogData: one message of the output plugin. Its two LSNs can be 0 and are not monotonic, so they
-    /// are left out: positions come from commits and keepalives.
+    /// XLogData: one message of the output plugin. Its two LSNs can be 0 and are not monotonic, so
+    /// they are left out: positions come from commits and keepalives.
     Data(Bytes),
-    /// The server is alive and has sent everything up to `wal_end`. It may want a status update at once.
+    /// The server is alive and has sent everything up to `wal_end`. It may want a status update at
+    /// once.
     Keepalive { wal_end: Lsn, reply_requested: bool },
     /// A NoticeResponse, such as a warning. It is classified by its SQLSTATE like an error.
     Notice(Failure),
@@ -43,7 +47,8 @@ pub enum Frame {
 }
 
 impl Frame {
-    /// Parses one complete message, including its header. An ErrorResponse becomes a failure, classified by SQLSTATE.
+    /// Parses one complete message, including its header. An ErrorResponse becomes a failure,
+    /// classified by SQLSTATE.
     pub(super) fn parse(tag: u8, mut message: Bytes) -> Result<Self, Failure> {
         if tag == COPY_DATA_TAG {
             message.advance(FRAME_HEADER_BYTES);
@@ -90,10 +95,12 @@ impl Frame {
     }
 }
 
-/// Returns the send time of a complete XLogData or keepalive message, in microseconds since 1970. Other messages have none.
+/// Returns the send time of a complete XLogData or keepalive message, in microseconds since 1970.
+/// Other messages have none.
 pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
-    // Cut the message off after the time, so that the time is its last 8 bytes. The time ends XLogData's header, and in a keepalive
-    // only the reply flag follows it. The four `_` skip the length field.
+    // Cut the message off after the time, so that the time is its last 8 bytes. The time ends
+    // XLogData's header, and in a keepalive only the reply flag follows it. The four `_` skip
+    // the length field.
     let up_to_time = match message {
         [COPY_DATA_TAG, _, _, _, _, b'w', ..] => {
             message.get(..FRAME_HEADER_BYTES + XLOG_DATA_HEADER_BYTES)?
@@ -111,10 +118,12 @@ pub(super) fn protocol_error(what: &dyn std::fmt::Display) -> Failure {
     Failure::transient(format!("protocol error in the replication stream: {what}"))
 }
 
-/// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as written, flushed and applied.
+/// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as
+/// written, flushed and applied.
 ///
-/// The relay does not report what it has merely received as written. That would confuse monitoring, and its only effect on the
-/// server would be fewer keepalives: the server sends them unprompted only while the written and flushed positions both lag.
+/// The relay does not report what it has merely received as written. That would confuse monitoring,
+/// and its only effect on the server would be fewer keepalives: the server sends them unprompted
+/// only while the written and flushed positions both lag.
 pub(super) fn put_status_update(
     out: &mut BytesMut,
     confirmed: Lsn,
@@ -140,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_keepalive_has_the_wal_end_and_the_reply_request() {
-        // After the type `k` come 8 bytes for the end of the WAL, 8 zero bytes for the send time, and the reply flag.
+        // After the type `k` come 8 bytes for the end of the WAL, 8 zero bytes for the send time,
+        // and the reply flag.
         let bytes = Bytes::from_static(b"k\0\0\0\x16\xB3\x74\xD8\x48\0\0\0\0\0\0\0\0\x01");
         let Ok(Frame::Keepalive { wal_end, reply_requested: true }) = Frame::parse_copy_data(bytes)
         else {
@@ -164,7 +174,8 @@ mod tests {
         let now = UNIX_EPOCH + POSTGRES_EPOCH + Duration::from_micros(7);
         let want_reply = true;
         put_status_update(&mut out, Lsn::new(0x0102), now, want_reply);
-        // Byte 0 is the tag, 1..5 the length, 5 the type, 6..30 the three LSNs, 30..38 the time, and 38 the reply flag.
+        // Byte 0 is the tag, 1..5 the length, 5 the type, 6..30 the three LSNs, 30..38 the time,
+        // and 38 the reply flag.
         assert_eq!(out.len(), 1 + 38);
         assert_eq!(out[1..5], 38i32.to_be_bytes());
         assert_eq!(out[6..14], 0x0102u64.to_be_bytes());

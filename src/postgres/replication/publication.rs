@@ -1,12 +1,14 @@
-//! Checks that a publication streams every event, and builds the SQL with which `init` creates and alters one.
+//! Checks that a publication streams every event, and builds the SQL with which `init` creates and
+//! alters one.
 //!
-//! A publication that omits a table, some rows or a column causes no error. The data does not arrive, and keepalives
-//! would let the relay confirm past it. The relay therefore confirms nothing before it has checked the catalogs
-//! (guarantee 2 in docs/internals/guarantees.md).
+//! A publication that omits a table, some rows or a column causes no error. The data does not
+//! arrive, and keepalives would let the relay confirm past it. The relay therefore confirms nothing
+//! before it has checked the catalogs (guarantee 2 in docs/internals/guarantees.md).
 //!
 //! - `coverage` reads the catalogs, and lists the publication's *omissions*: what it fails to
 //!   stream.
-//! - `family` has the rules by which a publication covers a table, which also depend on the table's ancestors and children.
+//! - `family` has the rules by which a publication covers a table, which also depend on the table's
+//!   ancestors and children.
 //! - `patterns` expands the configured name patterns into the tables that match them.
 //! - `stranger` identifies a streamed table that has outbox columns, but a name that is not
 //!   configured.
@@ -34,21 +36,24 @@ use crate::config::{OnOperation, Operation, PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Whether `failure`, which ended a replication stream, means that the publication did not exist when the decoded change was written.
+/// Whether `failure`, which ended a replication stream, means that the publication did not exist
+/// when the decoded change was written.
 pub fn is_missing(failure: &Failure) -> bool {
     failure.error_code().is_some_and(|code| {
         [MISSING_PUBLICATION_ERROR, SKIPPED_PUBLICATION_WARNING].contains(&code)
     })
 }
 
-/// The SQLSTATE (undefined_object) with which PostgreSQL 17 and older end a stream if the publication did not exist when
-/// the decoded change was written.
+/// The SQLSTATE (undefined_object) with which PostgreSQL 17 and older end a stream if the
+/// publication did not exist when the decoded change was written.
 const MISSING_PUBLICATION_ERROR: &str = "42704";
 
-/// The SQLSTATE (object_not_in_prerequisite_state) of the warning with which PostgreSQL 18 and later skip such a change.
+/// The SQLSTATE (object_not_in_prerequisite_state) of the warning with which PostgreSQL 18 and
+/// later skip such a change.
 pub const SKIPPED_PUBLICATION_WARNING: &str = "55000";
 
-/// Creates the publication `pgoutbox` for inserts into `public.outbox`. [`create_sql`] substitutes the configured values.
+/// Creates the publication `pgoutbox` for inserts into `public.outbox`. [`create_sql`] substitutes
+/// the configured values.
 const CREATE_TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
 
 const EXISTS_SQL: &str =
@@ -57,11 +62,12 @@ const EXISTS_SQL: &str =
 /// An SQL expression for the row filter in a row of `pg_publication_rel`.
 const ROW_FILTER_SQL: &str = include_str!("publication/row_filter.sql");
 
-/// An SQL subquery for the OIDs of a table and its descendants. The outer query must alias its `pg_class` row as `class`.
+/// An SQL subquery for the OIDs of a table and its descendants. The outer query must alias its
+/// `pg_class` row as `class`.
 pub const TREE_SQL: &str = include_str!("publication/tree.sql");
 
-/// Returns an SQL subquery for a table's [`Family`]: its ancestors, its inheritance children and their publication entries.
-/// The outer query must alias the table's `pg_class` row as `class`.
+/// Returns an SQL subquery for a table's [`Family`]: its ancestors, its inheritance children and
+/// their publication entries. The outer query must alias the table's `pg_class` row as `class`.
 pub fn family_sql() -> String {
     include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER_SQL)
 }
@@ -69,7 +75,8 @@ pub fn family_sql() -> String {
 /// The row filter that each table of a shard must have.
 pub type RowFilters = HashMap<TableName, String>;
 
-/// Compares a generated row filter with the text that the server prints, which has more casts and fewer quotes.
+/// Compares a generated row filter with the text that the server prints, which has more casts and
+/// fewer quotes.
 pub fn is_same_filter(one: &str, other: &str) -> bool {
     let normalize = |filter: &str| {
         filter.replace("::bigint", "").replace("::text", "").replace(['(', ')', '"', ' '], "")
@@ -77,7 +84,8 @@ pub fn is_same_filter(one: &str, other: &str) -> bool {
     normalize(one) == normalize(other)
 }
 
-/// Returns a table's item in the table list of `CREATE PUBLICATION` or `ALTER PUBLICATION`, with its row filter.
+/// Returns a table's item in the table list of `CREATE PUBLICATION` or `ALTER PUBLICATION`, with
+/// its row filter.
 pub fn table_clause(table: &TableName, filter: Option<&String>) -> String {
     table.sql() + &filter.map(|filter| format!(" WHERE ({filter})")).unwrap_or_default()
 }
@@ -94,7 +102,8 @@ pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &Row
     let publication = &source.publication;
     let names = tables.iter().map(TableName::from);
     let names: Vec<String> = names.map(|name| table_clause(&name, filters.get(&name))).collect();
-    // A relay that reads only logical messages has no tables. pgoutput still requires a publication, so an empty one is created.
+    // A relay that reads only logical messages has no tables. pgoutput still requires a
+    // publication, so an empty one is created.
     let template = match names.is_empty() {
         true => CREATE_TEMPLATE.replace(" FOR TABLE public.outbox", ""),
         false => CREATE_TEMPLATE.to_owned(),
@@ -109,8 +118,8 @@ pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &Row
     )
 }
 
-/// Returns the fix for a role that may not create the publication. It quotes the `CREATE` statement in `script`, which
-/// must come from [`create_sql`].
+/// Returns the fix for a role that may not create the publication. It quotes the `CREATE` statement
+/// in `script`, which must come from [`create_sql`].
 pub fn create_as_administrator_fix(script: &str) -> String {
     let without_comments = script.find("CREATE").and_then(|at| script.get(at..));
     let first = without_comments.and_then(|sql| sql.split_once(";\n"));

@@ -1,4 +1,5 @@
-//! Quotes table names, literals and comments for generated SQL, so that a user's text is never executed as SQL.
+//! Quotes table names, literals and comments for generated SQL, so that a user's text is never
+//! executed as SQL.
 
 use std::fmt;
 
@@ -39,10 +40,11 @@ pub fn qualified(table: &TableConfig) -> String {
     TableName::from(table).sql()
 }
 
-/// Quotes `text` as an SQL literal that is valid under either value of `standard_conforming_strings`.
+/// Quotes `text` as an SQL literal that is valid under either value of
+/// `standard_conforming_strings`.
 ///
-/// Backticks and ASCII control characters become octal escapes. A printed fix encloses its SQL in backticks, and an operator must be
-/// able to copy that SQL from a terminal.
+/// Backticks and ASCII control characters become octal escapes. A printed fix encloses its SQL in
+/// backticks, and an operator must be able to copy that SQL from a terminal.
 pub fn literal(text: &str) -> String {
     let needs_escape = |c: char| matches!(c, '\\' | '`') || c.is_ascii_control();
     // The three extra bytes are for the prefix `E` and the two quotes.
@@ -63,7 +65,8 @@ pub fn replication_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Formats `text` as one SQL comment line that ends in a newline. Control characters in `text` are escaped.
+/// Formats `text` as one SQL comment line that ends in a newline. Control characters in `text` are
+/// escaped.
 pub fn comment(text: &str) -> String {
     format!("-- {}\n", terminal::escape(text))
 }
@@ -77,8 +80,8 @@ pub fn dollar_quote(body: &str) -> String {
     tag + "$"
 }
 
-/// Replaces placeholders in `template`. `values` holds `(placeholder, SQL)` pairs. Inserted text is not searched for
-/// further placeholders.
+/// Replaces placeholders in `template`. `values` holds `(placeholder, SQL)` pairs. Inserted text is
+/// not searched for further placeholders.
 pub fn fill_template(template: &str, values: &[(&str, &str)]) -> String {
     let Some(((placeholder, sql), others)) = values.split_first() else {
         return template.to_owned();

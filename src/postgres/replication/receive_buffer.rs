@@ -1,12 +1,15 @@
-//! Limits a socket's receive buffer while the relay reads, and lets it grow while the relay does not.
+//! Limits a socket's receive buffer while the relay reads, and lets it grow while the relay does
+//! not.
 //!
-//! The TCP window is a promise to accept that many bytes, but small segments need more memory than their bytes. The kernel normally
-//! keeps its promise by enlarging the buffer. If `SO_RCVBUF` has *locked* the size, or it has reached the system's maximum, the kernel drops
-//! a segment instead, which the server retransmits with exponential backoff. Reading again does not shorten that backoff, so after
-//! a long pause or outage the stream would stay silent for up to two minutes.
+//! The TCP window is a promise to accept that many bytes, but small segments need more memory than
+//! their bytes. The kernel normally keeps its promise by enlarging the buffer. If `SO_RCVBUF` has
+//! *locked* the size, or it has reached the system's maximum, the kernel drops a segment instead,
+//! which the server retransmits with exponential backoff. Reading again does not shorten that
+//! backoff, so after a long pause or outage the stream would stay silent for up to two minutes.
 //!
-//! The buffer must therefore be unlocked, and far below the maximum, whenever the relay stops reading. The kernel's autotuning would grow
-//! it to that maximum in a backlog. Autotuning runs only during a read, so the size is locked for just that time.
+//! The buffer must therefore be unlocked, and far below the maximum, whenever the relay stops
+//! reading. The kernel's autotuning would grow it to that maximum in a backlog. Autotuning runs
+//! only during a read, so the size is locked for just that time.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -18,8 +21,9 @@ use super::pacing::MIN_WINDOW_BYTES;
 
 /// The throughput that the window should allow. A walsender sends less than half of this.
 const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
-/// How many times larger than the requested size the buffer must be able to become. The kernel doubles the request, and a window full of
-/// tiny messages takes about eight times the doubled size in kernel memory.
+/// How many times larger than the requested size the buffer must be able to become. The kernel
+/// doubles the request, and a window full of tiny messages takes about eight times the doubled size
+/// in kernel memory.
 const GROWTH_FACTOR: usize = 16;
 /// Has the minimum, initial and maximum size of a TCP receive buffer.
 const SYSTEM_SIZES_PATH: &str = "/proc/sys/net/ipv4/tcp_rmem";
@@ -33,11 +37,13 @@ pub(super) fn size_for(round_trip: Duration) -> usize {
     size_within(round_trip, system_max_bytes.unwrap_or(DEFAULT_SYSTEM_MAX_BYTES))
 }
 
-/// Returns the size that the buffer must have during the TCP handshake, which is the largest that [`size_for`] returns.
+/// Returns the size that the buffer must have during the TCP handshake, which is the largest that
+/// [`size_for`] returns.
 ///
-/// The handshake fixes the unit in which windows are announced, the *window scale*. Linux derives it from the system's maximum unless the
-/// buffer has a size, and rounds every window up to it. With a unit of 1 KiB, smaller transactions would never close the window, so the
-/// buffer would grow to that maximum while the relay does not read.
+/// The handshake fixes the unit in which windows are announced, the *window scale*. Linux derives
+/// it from the system's maximum unless the buffer has a size, and rounds every window up to it.
+/// With a unit of 1 KiB, smaller transactions would never close the window, so the buffer would
+/// grow to that maximum while the relay does not read.
 pub(super) fn handshake_size() -> usize {
     size_for(Duration::MAX)
 }
@@ -60,8 +66,9 @@ pub(super) fn read_with_size(
     result
 }
 
-/// Lets the kernel resize the socket's buffers again. Linux has this option since version 5.14, and an error is ignored. Earlier
-/// versions promise only half of the buffer, which leaves room for the overhead.
+/// Lets the kernel resize the socket's buffers again. Linux has this option since version 5.14, and
+/// an error is ignored. Earlier versions promise only half of the buffer, which leaves room for the
+/// overhead.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "neither socket2 nor rustix has this option")]
 fn unlock_size(socket: &Socket) {
@@ -72,7 +79,8 @@ fn unlock_size(socket: &Socket) {
     let no_locks: c_int = 0;
     let value = (&raw const no_locks).cast();
     let length = size_of::<c_int>() as socklen_t;
-    // SAFETY: the descriptor is open while `socket` is borrowed, and `value` points to `length` readable bytes.
+    // SAFETY: the descriptor is open while `socket` is borrowed, and `value` points to `length`
+    // readable bytes.
     unsafe { libc::setsockopt(socket.as_raw_fd(), SOL_SOCKET, SO_BUF_LOCK, value, length) };
 }
 

@@ -4,17 +4,18 @@ use super::quote::{TableName, literal};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Precedes a statement that may fire the application's triggers. It restores the role's own `search_path`, which the
-/// relay's SQL sessions override and the triggers may rely on.
+/// Precedes a statement that may fire the application's triggers. It restores the role's own
+/// `search_path`, which the relay's SQL sessions override and the triggers may rely on.
 pub const RESTORE_SEARCH_PATH_SQL: &str = "SET LOCAL search_path TO DEFAULT; ";
 
 /// Returns the columns of a unique index that identifies every row of the table `$1`.`$2`.
 ///
-/// The index must be valid, and have no predicate or expressions. A unique index allows repeated NULLs, so each of its key columns
-/// must also be `NOT NULL` or be the event ID column `$3`. The query calls that condition `is_total`.
+/// The index must be valid, and have no predicate or expressions. A unique index allows repeated
+/// NULLs, so each of its key columns must also be `NOT NULL` or be the event ID column `$3`. The
+/// query calls that condition `is_total`.
 ///
-/// An index on `$3` alone is preferred, and then the primary key. A table with inheritance children has no suitable index, because a
-/// unique index does not span the children.
+/// An index on `$3` alone is preferred, and then the primary key. A table with inheritance children
+/// has no suitable index, because a unique index does not span the children.
 const UNIQUE_KEY_SQL: &str = "\
 SELECT key.columns
 FROM pg_index AS index
@@ -30,8 +31,9 @@ WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
 ORDER BY key.columns = ARRAY[$3] DESC, index.indisprimary DESC, index.indexrelid
 LIMIT 1";
 
-/// Returns an SQL query for the number of blocks that a scan of `table` by `ctid` must cover. That is the size of the
-/// largest relation among the table, its partitions and its inheritance children.
+/// Returns an SQL query for the number of blocks that a scan of `table` by `ctid` must cover. That
+/// is the size of the largest relation among the table, its partitions and its inheritance
+/// children.
 pub fn block_count_sql(table: &TableName) -> String {
     format!(
         "WITH RECURSIVE tree (relid) AS (
@@ -41,7 +43,8 @@ pub fn block_count_sql(table: &TableName) -> String {
     )
 }
 
-/// Returns columns that identify a row of `table`, preferably `id_column` alone, or `None` without a suitable unique index.
+/// Returns columns that identify a row of `table`, preferably `id_column` alone, or `None` without
+/// a suitable unique index.
 pub async fn unique_key(
     session: &SqlSession,
     table: &TableName,

@@ -1,13 +1,15 @@
 //! Describes, creates and drops replication slots.
 //!
-//! Creating a slot waits for every transaction that is open at that moment, so [`waited_for`] finds and logs those transactions meanwhile.
+//! Creating a slot waits for every transaction that is open at that moment, so [`waited_for`] finds
+//! and logs those transactions meanwhile.
 //!
 //! The module also computes tagged positions. WAL records are aligned to 8 bytes, so the relay can
 //! confirm a position 1 or 2 bytes before an aligned one, and the stream still resumes with the
 //! same transaction. A new slot never starts at such a position, so a tag proves to the next
 //! process that a relay last moved the slot.
 //!
-//! The usual tag is 1 byte short. A tag of 2 bytes also says that the relay has confirmed events without storing their receipts.
+//! The usual tag is 1 byte short. A tag of 2 bytes also says that the relay has confirmed events
+//! without storing their receipts.
 
 mod waited_for;
 
@@ -32,7 +34,8 @@ use crate::primitives::lsn::Lsn;
 /// The only output plugin that the relay reads.
 pub const PLUGIN: &str = "pgoutput";
 
-/// Returns the [`SlotInfo`] of the slot `$1`. [`describe`] replaces `$is_busy$` with the expression for [`Holder::is_busy`].
+/// Returns the [`SlotInfo`] of the slot `$1`. [`describe`] replaces `$is_busy$` with the expression
+/// for [`Holder::is_busy`].
 const DESCRIBE_SQL: &str = "\
 SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
@@ -48,9 +51,9 @@ LEFT JOIN pg_stat_activity AS activity ON activity.pid = slot.active_pid
 LEFT JOIN pg_stat_replication AS sender ON sender.pid = slot.active_pid
 WHERE slot.slot_name = $1::text::name";
 
-/// Counts the events among the first `$4` changes of the slot `$1`, decoded with the pgoutput options `$2`. It counts
-/// inserts if `$5` is true, and logical messages with one of the prefixes `$3`. A message's NUL-terminated prefix follows
-/// a header of ten bytes.
+/// Counts the events among the first `$4` changes of the slot `$1`, decoded with the pgoutput
+/// options `$2`. It counts inserts if `$5` is true, and logical messages with one of the prefixes
+/// `$3`. A message's NUL-terminated prefix follows a header of ten bytes.
 const COUNT_EVENTS_SQL: &str = "\
 SELECT count(*)
 FROM pg_logical_slot_peek_binary_changes($1::text::name, NULL, $4, VARIADIC $2::text[])
@@ -62,7 +65,8 @@ WHERE get_byte(data, 0) = ascii('I') AND $5
 /// How often to log the transactions that block the creation of a slot.
 const BLOCKER_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long the creation of a slot on a replication connection may wait for one transaction. The relay then retries.
+/// How long the creation of a slot on a replication connection may wait for one transaction. The
+/// relay then retries.
 const CREATE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// First server version with FAILOVER slots.
@@ -72,7 +76,8 @@ const PID_AND_VERSION_SQL: &str = "\
 SELECT pg_backend_pid(),
        current_setting('server_version_num')::integer";
 
-/// Makes a waiting backend notice that its client is gone, so that an interrupted creation leaves no slot that retains WAL.
+/// Makes a waiting backend notice that its client is gone, so that an interrupted creation leaves
+/// no slot that retains WAL.
 const CHECK_CLIENT_SQL: &str = "SET client_connection_check_interval = '1s'";
 
 /// How often [`wait_until_created`] looks at the slot.
@@ -113,18 +118,22 @@ pub struct SlotInfo {
 /// The backend that holds a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Holder {
-    /// The process on the database server. Messages must not suggest killing it, because a killed backend makes PostgreSQL restart.
+    /// The process on the database server. Messages must not suggest killing it, because a killed
+    /// backend makes PostgreSQL restart.
     pub pid: i32,
     pub application_name: Option<String>,
     /// `None` for a Unix socket, and for another role's connection without `pg_monitor`.
     pub client_address: Option<String>,
-    /// The time of the client's last status update by the client's clock, or `never`. `None` without `pg_monitor`.
+    /// The time of the client's last status update by the client's clock, or `never`. `None`
+    /// without `pg_monitor`.
     pub reported: Option<String>,
-    /// Whether the walsender is decoding, in which case it may not have read the latest status updates.
+    /// Whether the walsender is decoding, in which case it may not have read the latest status
+    /// updates.
     pub is_busy: bool,
 }
 
-/// Names the client, which is what an operator can stop, and labels the pid as a process of the server.
+/// Names the client, which is what an operator can stop, and labels the pid as a process of the
+/// server.
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.application_name {
@@ -144,7 +153,8 @@ impl SlotInfo {
         self.is_here && self.plugin.as_deref() == Some(PLUGIN)
     }
 
-    /// Returns the backend that is still creating this logical slot, which has no position until then.
+    /// Returns the backend that is still creating this logical slot, which has no position until
+    /// then.
     fn creator(&self) -> Option<&Holder> {
         if self.is_local_pgoutput() && self.confirmed_flush_lsn.is_none() {
             self.holder.as_ref()
@@ -185,8 +195,8 @@ pub async fn has_replication_privilege(session: &SqlSession) -> Result<bool, Fai
     if session.query_one(error_context, sql, &[]).await?.get(0) {
         return Ok(true);
     }
-    // Managed services grant the privilege through roles, so try a harmless call. The server checks the privilege before
-    // it rejects the invalid arguments.
+    // Managed services grant the privilege through roles, so try a harmless call. The server checks
+    // the privilege before it rejects the invalid arguments.
     let tried = session.batch(error_context, "SELECT pg_replication_slot_advance('', '0/0')").await;
     Ok(!tried.is_err_and(|it| it.is(SqlState::INSUFFICIENT_PRIVILEGE)))
 }
@@ -202,11 +212,13 @@ pub fn create_sql(name: &str, server_version: i32) -> String {
 
 /// Creates the slot `name` on `session`, with FAILOVER if the server supports it.
 ///
-/// The server waits for open transactions in any database. Meanwhile, they are looked up on `watcher`, a second SQL
-/// session, and logged. After `timeout`, the server cancels the creation and leaves no slot, and the failure names the
-/// blocking transaction. `session` is consumed, because its timeouts are changed.
+/// The server waits for open transactions in any database. Meanwhile, they are looked up on
+/// `watcher`, a second SQL session, and logged. After `timeout`, the server cancels the creation
+/// and leaves no slot, and the failure names the blocking transaction. `session` is consumed,
+/// because its timeouts are changed.
 ///
-/// `record_sql` runs after the creation, in the same request and transaction, so it needs no further message from this process.
+/// `record_sql` runs after the creation, in the same request and transaction, so it needs no
+/// further message from this process.
 pub async fn create(
     session: SqlSession,
     watcher: &SqlSession,
@@ -225,7 +237,8 @@ pub async fn create(
     let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
     session.set_limits(&error_context, limits).await?;
 
-    // A server on Windows rejects this setting, and then finishes the slot of an interrupted client.
+    // A server on Windows rejects this setting, and then finishes the slot of an interrupted
+    // client.
     drop(session.batch(&error_context, CHECK_CLIENT_SQL).await);
 
     let sql = format!("{}; {}", create_sql(name, version), record_sql.unwrap_or_default());
@@ -265,8 +278,8 @@ pub async fn create(
     }
 }
 
-/// Waits while another backend is creating the slot `name`, and logs the transactions that block it. Afterwards, the slot either
-/// has a position or does not exist.
+/// Waits while another backend is creating the slot `name`, and logs the transactions that block
+/// it. Afterwards, the slot either has a position or does not exist.
 pub async fn wait_until_created(
     session: &SqlSession,
     name: &str,
@@ -290,11 +303,12 @@ pub async fn wait_until_created(
     }
 }
 
-/// Runs `sql`, which creates the slot `name`, on a replication connection. Blocks until it is done, and returns the result row.
+/// Runs `sql`, which creates the slot `name`, on a replication connection. Blocks until it is done,
+/// and returns the result row.
 ///
-/// The server enforces `CREATE_LOCK_TIMEOUT`, because a waiting backend does not notice that its client is gone, and
-/// would keep the half-created slot. Meanwhile, a task on `runtime` connects with `settings` and `application_name`, and
-/// logs the blocking transactions.
+/// The server enforces `CREATE_LOCK_TIMEOUT`, because a waiting backend does not notice that its
+/// client is gone, and would keep the half-created slot. Meanwhile, a task on `runtime` connects
+/// with `settings` and `application_name`, and logs the blocking transactions.
 pub fn create_on_replication_connection(
     connection: &mut Connection,
     name: &str,
@@ -323,19 +337,22 @@ pub fn create_on_replication_connection(
         }
     });
 
-    // The client waits much longer, because the lock timeout applies to each blocking transaction separately.
+    // The client waits much longer, because the lock timeout applies to each blocking transaction
+    // separately.
     let created = connection.query_with_timeout(&error_context, sql, CREATE_LOCK_TIMEOUT * 10);
     watching.abort();
     Ok(created?.pop().unwrap_or_default())
 }
 
-/// Returns the tagged form of `position`, which the relay confirms if the stored state does not have that position yet.
+/// Returns the tagged form of `position`, which the relay confirms if the stored state does not
+/// have that position yet.
 pub fn tagged(position: Lsn) -> Lsn {
     Lsn::new(align_down(position).saturating_sub(TAG_OFFSET_BYTES))
 }
 
-/// Returns `position` with the 2-byte tag. The relay uses this tag if it has discarded receipts instead of storing them, and has not
-/// recorded that loss in the stored state yet. The next process can then learn of the loss from the slot.
+/// Returns `position` with the 2-byte tag. The relay uses this tag if it has discarded receipts
+/// instead of storing them, and has not recorded that loss in the stored state yet. The next
+/// process can then learn of the loss from the slot.
 pub fn tagged_without_receipts(position: Lsn) -> Lsn {
     Lsn::new(align_down(position).saturating_sub(NO_RECEIPTS_TAG_OFFSET_BYTES))
 }
@@ -358,13 +375,15 @@ pub fn is_tagged(position: Lsn) -> bool {
     matches!(bytes_to_next_aligned(position), TAG_OFFSET_BYTES | NO_RECEIPTS_TAG_OFFSET_BYTES)
 }
 
-/// Returns the aligned position that a tagged one stands for. Any other position is returned unchanged.
+/// Returns the aligned position that a tagged one stands for. Any other position is returned
+/// unchanged.
 pub fn untagged(position: Lsn) -> Lsn {
     if is_tagged(position) { position.plus(bytes_to_next_aligned(position)) } else { position }
 }
 
-/// Returns a lower bound on the number of events in the slot, which is zero only if there are none. It counts the logical
-/// messages with one of the `prefixes`, and inserted rows if `include_inserts` is set.
+/// Returns a lower bound on the number of events in the slot, which is zero only if there are none.
+/// It counts the logical messages with one of the `prefixes`, and inserted rows if
+/// `include_inserts` is set.
 pub async fn count_events(
     session: &SqlSession,
     source: &PostgresConfig,

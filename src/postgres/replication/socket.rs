@@ -31,16 +31,19 @@ const PEER_CLOSED: PollFlags = PollFlags::HUP;
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: socket2::Socket,
-    /// Decides how long to sleep before each read, from how many bytes the previous reads have returned.
+    /// Decides how long to sleep before each read, from how many bytes the previous reads have
+    /// returned.
     pub(super) pacer: Pacer,
-    /// The size of the receive buffer in bytes. It is `None` until the round trip is measured, and for a Unix socket.
+    /// The size of the receive buffer in bytes. It is `None` until the round trip is measured, and
+    /// for a Unix socket.
     buffer_bytes: Option<usize>,
 }
 
 impl Socket {
     /// Connects to the host and port of `settings`.
     pub(super) fn connect(settings: &Settings, deadline: Instant) -> Result<Self, Failure> {
-        // Both sizes must be set before the TCP handshake. Errors are ignored, because the connection also works without them.
+        // Both sizes must be set before the TCP handshake. Errors are ignored, because the
+        // connection also works without them.
         let stream = dial(settings, deadline, |socket| {
             drop(socket.set_tcp_mss(MAX_SEGMENT_BYTES));
             drop(socket.set_recv_buffer_size(receive_buffer::handshake_size()));
@@ -58,7 +61,8 @@ impl Socket {
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
         // A Unix socket has no segments and no window.
         let Ok(segment_bytes) = self.stream.tcp_mss() else { return };
-        // A small window needs small segments: if only a few fit into it, the server can stall while it waits for room for a whole one.
+        // A small window needs small segments: if only a few fit into it, the server can stall
+        // while it waits for room for a whole one.
         let has_small_segments = segment_bytes <= MAX_SEGMENT_BYTES;
         let bytes = if has_small_segments {
             receive_buffer::size_for(round_trip)
@@ -82,8 +86,8 @@ impl Socket {
         self.stream.set_read_timeout(Some(timeout.max(Duration::from_micros(1))))
     }
 
-    /// Whether the server has closed its end, even if unread data remains. This does not block, and is the only way to
-    /// notice a closed connection while the relay is not reading.
+    /// Whether the server has closed its end, even if unread data remains. This does not block, and
+    /// is the only way to notice a closed connection while the relay is not reading.
     pub(super) fn is_closed(&self) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.stream, PEER_CLOSED)];
         poll(&mut polled, Some(&Timespec::default()))?;
@@ -180,7 +184,8 @@ mod tests {
             let read = socket.read(&mut buffer).unwrap();
             String::from_utf8(buffer[..read].to_vec()).unwrap()
         };
-        // A read pauses only if the previous read emptied the socket. The first read therefore returns at once, and the second pauses.
+        // A read pauses only if the previous read emptied the socket. The first read therefore
+        // returns at once, and the second pauses.
         server.write_all(b"a").unwrap();
         assert_eq!(read(), "a");
         server.write_all(b"b").unwrap();

@@ -17,10 +17,12 @@ use crate::primitives::failure::Failure;
 /// Limits the whole check of one host, so that an unresponsive host delays nothing else.
 const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns a [`ServerRow`] for the slot `$1`. It reads the slot as JSON, because PostgreSQL 16 and older lack some columns.
+/// Returns a [`ServerRow`] for the slot `$1`. It reads the slot as JSON, because PostgreSQL 16 and
+/// older lack some columns.
 ///
-/// A standby gets failover slots only by synchronization. If it has a failover slot that is not `synced`, that slot must be left
-/// over from when the server was the primary, and the query reports it as `stale`.
+/// A standby gets failover slots only by synchronization. If it has a failover slot that is not
+/// `synced`, that slot must be left over from when the server was the primary, and the query
+/// reports it as `stale`.
 const SERVER_SQL: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
        extract(epoch FROM pg_postmaster_start_time())::text AS started,
@@ -63,7 +65,8 @@ pub enum SlotCopy {
 struct ServerRow {
     /// The cluster's system identifier, which a primary shares with its standbys.
     system: String,
-    /// The postmaster's start time. It distinguishes a second primary from a second address of the same server.
+    /// The postmaster's start time. It distinguishes a second primary from a second address of the
+    /// same server.
     started: String,
     is_standby: bool,
     /// Whether `sync_replication_slots` is on.
@@ -71,8 +74,9 @@ struct ServerRow {
     copy: SlotCopy,
 }
 
-/// Returns the state of the primary's slot `name` on each other host. With `drop_stale`, it drops a stale slot that
-/// synchronization will replace. That is safe, because the primary's slot has all undelivered events.
+/// Returns the state of the primary's slot `name` on each other host. With `drop_stale`, it drops a
+/// stale slot that synchronization will replace. That is safe, because the primary's slot has all
+/// undelivered events.
 pub async fn check_slot_copies(
     primary: &SqlSession,
     settings: &Settings,
@@ -153,8 +157,9 @@ async fn describe_server(session: &SqlSession, name: &str) -> Result<ServerRow, 
 }
 
 impl StandbySlot {
-    /// Returns the problem and its fix if the host is a second primary. The relay does not choose between primaries,
-    /// because the one with the newer timeline may be a standby that was promoted for a test.
+    /// Returns the problem and its fix if the host is a second primary. The relay does not choose
+    /// between primaries, because the one with the newer timeline may be a standby that was
+    /// promoted for a test.
     pub fn split_brain(&self) -> Option<Advice> {
         let cause = format!(
             "`{}` is also a primary; events committed there are not delivered",
@@ -165,7 +170,8 @@ impl StandbySlot {
         (self.copy == SlotCopy::Primary).then(|| Advice { cause, fix: fix.to_owned() })
     }
 
-    /// Returns why a promotion would lose the slot `name`, and the fix. `None` if the slot would survive, or that is unknown.
+    /// Returns why a promotion would lose the slot `name`, and the fix. `None` if the slot would
+    /// survive, or that is unknown.
     pub fn failover_problem(&self, name: &str) -> Option<Advice> {
         let (problem, fix) = match self.copy {
             SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,

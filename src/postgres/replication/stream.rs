@@ -37,11 +37,13 @@ const TERMINATE_MESSAGE: &[u8] = b"X\0\0\0\x04";
 #[derive(Debug)]
 pub struct Stream {
     transport: Transport,
-    /// The unconsumed rest of the current chunk. Its first `filled` bytes came from the server, and the others are zeros.
+    /// The unconsumed rest of the current chunk. Its first `filled` bytes came from the server,
+    /// and the others are zeros.
     chunk: BytesMut,
     filled: usize,
-    /// The window space that is reserved for the current chunk. The frames returned since the last [`Stream::fill`] are slices of that
-    /// chunk, so this reservation also covers their memory.
+    /// The window space that is reserved for the current chunk. The frames returned since the last
+    /// [`Stream::fill`] are slices of that chunk, so this reservation also covers their
+    /// memory.
     pub reservation: WindowReservation,
     window: Window,
     /// A frame above this size, including its headers, is oversized.
@@ -63,9 +65,9 @@ pub enum FillOutcome {
 }
 
 impl Stream {
-    /// Sends `sql`, a START_REPLICATION command, and waits up to `timeout` for the stream to begin. A pgoutput message
-    /// above `max_message_bytes` counts as oversized. A server error is classified by SQLSTATE, such as 55006 if another
-    /// client holds the slot.
+    /// Sends `sql`, a START_REPLICATION command, and waits up to `timeout` for the stream to begin.
+    /// A pgoutput message above `max_message_bytes` counts as oversized. A server error is
+    /// classified by SQLSTATE, such as 55006 if another client holds the slot.
     pub fn start(
         mut connection: Connection,
         sql: &str,
@@ -80,7 +82,8 @@ impl Stream {
         Ok(Self {
             transport: connection.transport,
             filled,
-            // The first chunk is already allocated, so it goes without a reservation if the window is full.
+            // The first chunk is already allocated, so it goes without a reservation if the window
+            // is full.
             reservation: window.try_reserve(chunk.len()).unwrap_or_default(),
             chunk,
             window,
@@ -99,7 +102,8 @@ impl Stream {
             .map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))
     }
 
-    /// Whether the server has closed the connection, though what it sent before may still be unread.
+    /// Whether the server has closed the connection, though what it sent before may still be
+    /// unread.
     pub fn is_closed(&self) -> Result<bool, Failure> {
         self.transport
             .socket
@@ -112,7 +116,8 @@ impl Stream {
         self.transport.socket.pacer.set_mode(mode);
     }
 
-    /// Reads from the socket once. The caller must first take all buffered frames with [`Stream::next_frame`].
+    /// Reads from the socket once. The caller must first take all buffered frames with
+    /// [`Stream::next_frame`].
     pub fn fill(&mut self) -> Result<FillOutcome, Failure> {
         if let Some(bytes) = self.next_chunk_size() {
             // The old reservation is released first, because one frame may need the whole window.
@@ -138,8 +143,8 @@ impl Stream {
         }
     }
 
-    /// Returns the next frame, or `None` if it has not been received completely. An ErrorResponse becomes a failure,
-    /// classified by SQLSTATE.
+    /// Returns the next frame, or `None` if it has not been received completely. An ErrorResponse
+    /// becomes a failure, classified by SQLSTATE.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Failure> {
         if let Some(reader) = &mut self.oversized {
             let filled = self.chunk.get(..self.filled).unwrap_or_default();
@@ -157,7 +162,8 @@ impl Stream {
             self.oversized = Some(OversizedMessageReader::new(frame_bytes - FRAME_HEADER_BYTES));
             return self.next_frame();
         }
-        // Any other frame, such as an error, must be buffered whole. It may fill one chunk even if the configured limit is lower.
+        // Any other frame, such as an error, must be buffered whole. It may fill one chunk even if
+        // the configured limit is lower.
         if frame_bytes > self.max_frame_bytes.max(CHUNK_BYTES) {
             return Err(protocol_error(&format!("oversized message of {frame_bytes} bytes")));
         }
@@ -170,22 +176,24 @@ impl Stream {
         Frame::parse(tag, message).map(Some)
     }
 
-    /// Whether the next [`Stream::fill`] continues in the current chunk, so that `reservation` still accounts for the
-    /// frames that were already returned.
+    /// Whether the next [`Stream::fill`] continues in the current chunk, so that `reservation`
+    /// still accounts for the frames that were already returned.
     pub fn keeps_chunk(&self) -> bool {
         self.next_chunk_size().is_none()
     }
 
-    /// Sends a standby status update with the position `confirmed`. `want_reply` asks the server to answer with a keepalive at once.
+    /// Sends a standby status update with the position `confirmed`. `want_reply` asks the server to
+    /// answer with a keepalive at once.
     pub fn send_status(&mut self, confirmed: Lsn, want_reply: bool) -> Result<(), Failure> {
         let mut out = BytesMut::with_capacity(64);
         put_status_update(&mut out, confirmed, SystemTime::now(), want_reply);
         self.write(&out)
     }
 
-    /// Reports `confirmed` for the last time, and ends the stream with CopyDone. It waits up to `timeout` for the server's
-    /// reply, because a status update that is sent just before the socket closes is often lost. After a failure, it is
-    /// unknown whether the server has received the update.
+    /// Reports `confirmed` for the last time, and ends the stream with CopyDone. It waits up to
+    /// `timeout` for the server's reply, because a status update that is sent just before the
+    /// socket closes is often lost. After a failure, it is unknown whether the server has
+    /// received the update.
     pub fn finish(mut self, confirmed: Lsn, timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         let want_reply = false;
@@ -194,7 +202,8 @@ impl Stream {
 
         self.set_pacing_mode(PacingMode::Immediate);
         self.set_read_timeout(Duration::from_millis(100))?;
-        // The frames in flight must be read and discarded even if the relay's window is full, so use a private window.
+        // The frames in flight must be read and discarded even if the relay's window is full, so
+        // use a private window.
         self.window = Window::new(self.max_frame_bytes.max(CHUNK_BYTES));
         while Instant::now() < deadline {
             while let Some(frame) = self.next_frame()? {
@@ -233,7 +242,8 @@ impl Stream {
         self.chunk.split_to(bytes).freeze()
     }
 
-    /// Returns the size of the chunk to allocate before the next read, or `None` if the current chunk suffices.
+    /// Returns the size of the chunk to allocate before the next read, or `None` if the current
+    /// chunk suffices.
     fn next_chunk_size(&self) -> Option<usize> {
         // This many contiguous bytes are needed before parsing can continue.
         let needed = match &self.oversized {
@@ -249,7 +259,8 @@ impl Stream {
         let is_too_small = self.chunk.len() < needed;
         let is_nearly_full = self.chunk.len() - self.filled < MIN_FREE_BYTES;
         let is_mid_frame = needed > FRAME_HEADER_BYTES && self.filled < needed;
-        // A nearly full chunk would allow only tiny reads. It is still kept to finish a frame that fits, which saves copying that frame.
+        // A nearly full chunk would allow only tiny reads. It is still kept to finish a frame that
+        // fits, which saves copying that frame.
         let must_replace = is_too_small || (is_nearly_full && !is_mid_frame);
         must_replace.then(|| needed.max(CHUNK_BYTES))
     }

@@ -1,4 +1,5 @@
-//! Inspects the relay's walsender, and the settings that affect it, through an ordinary SQL session.
+//! Inspects the relay's walsender, and the settings that affect it, through an ordinary SQL
+//! session.
 //!
 //! It finds out whether the walsender is busy decoding, and whether the server would treat the
 //! relay as a synchronous standby.
@@ -7,14 +8,17 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// An SQL condition that holds while a walsender is decoding. The query must alias its row of `pg_stat_activity` as `activity`.
+/// An SQL condition that holds while a walsender is decoding. The query must alias its row of
+/// `pg_stat_activity` as `activity`.
 ///
-/// A walsender that waits for WAL, its client or a standby has the wait event type `Client`, and `Activity` means that it idles in its
-/// main loop. A role can see these columns for its own sessions without `pg_monitor`.
+/// A walsender that waits for WAL, its client or a standby has the wait event type `Client`, and
+/// `Activity` means that it idles in its main loop. A role can see these columns for its own
+/// sessions without `pg_monitor`.
 pub const IS_BUSY_SQL: &str = "(activity.state = 'active' AND coalesce(activity.wait_event_type, '') NOT IN ('Client', 'Activity'))";
 
-/// The first minor releases of PostgreSQL 15, 16 and 17 that can safely stream a transaction before it commits. Earlier releases
-/// have one of two bugs in cache invalidation: they can omit rows after concurrent DDL, or they leak memory.
+/// The first minor releases of PostgreSQL 15, 16 and 17 that can safely stream a transaction before
+/// it commits. Earlier releases have one of two bugs in cache invalidation: they can omit rows
+/// after concurrent DDL, or they leak memory.
 const FIRST_STREAMING_SAFE_VERSIONS: [i32; 3] = [150_014, 160_010, 170_006];
 
 /// One sample of the walsender's state and of the server's WAL.
@@ -27,13 +31,14 @@ pub struct WalsenderSample {
     pub wal_end: Lsn,
     /// `max_slot_wal_keep_size` in bytes, or `None` if it is unlimited.
     pub slot_limit: Option<u64>,
-    /// By how many snapshot files a slot may lag before Neon drops it. `None` on other servers, or if it is unlimited.
+    /// By how many snapshot files a slot may lag before Neon drops it. `None` on other servers, or
+    /// if it is unlimited.
     pub max_snapshot_files: Option<u32>,
 }
 
 impl WalsenderSample {
-    /// Takes a sample. It checks whether the walsender is busy only if its `pid` is given, because the server copies the
-    /// state of every backend to answer that.
+    /// Takes a sample. It checks whether the walsender is busy only if its `pid` is given, because
+    /// the server copies the state of every backend to answer that.
     pub async fn read(
         session: &SqlSession,
         application_name: &str,
@@ -71,16 +76,19 @@ pub fn can_stream_large_transactions(version: i32) -> bool {
     !lacks_fix
 }
 
-/// Returns the entry of `setting`, the value of `synchronous_standby_names`, that matches `application_name`.
+/// Returns the entry of `setting`, the value of `synchronous_standby_names`, that matches
+/// `application_name`.
 pub fn matching_standby_name(setting: &str, application_name: &str) -> Option<String> {
     standby_names(setting)
         .into_iter()
         .find(|name| name == "*" || name.eq_ignore_ascii_case(application_name))
 }
 
-/// Parses the names in `synchronous_standby_names`: `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
+/// Parses the names in `synchronous_standby_names`: `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY
+/// 2 (a, b)`.
 pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
-    // A parenthesis opens the list only if no quote precedes it. Otherwise, it is part of a quoted name.
+    // A parenthesis opens the list only if no quote precedes it. Otherwise, it is part of a quoted
+    // name.
     let names = match setting.split_once('(') {
         Some((head, tail)) if !head.contains('"') => tail.trim_end().trim_end_matches(')'),
         _ => setting,
@@ -88,7 +96,8 @@ pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
     parse_identifier_list(names)
 }
 
-/// Splits a comma-separated list of identifiers, and unquotes them. Within quotes, a comma is literal and `""` is one quote.
+/// Splits a comma-separated list of identifiers, and unquotes them. Within quotes, a comma is
+/// literal and `""` is one quote.
 pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;

@@ -14,7 +14,8 @@ const SERVER_SQL: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),
        (SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid())";
 
-/// Returns a [`FoundOutbox`] for each table that meets `$condition`. The default table, `public.outbox`, comes first.
+/// Returns a [`FoundOutbox`] for each table that meets `$condition`. The default table,
+/// `public.outbox`, comes first.
 const TABLES_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns
 FROM pg_class AS class
@@ -28,8 +29,8 @@ WHERE class.relkind IN ('r', 'p')
   AND ($condition)
 ORDER BY (schema.nspname, class.relname) <> ('public', 'outbox'), schema.nspname, class.relname";
 
-/// Selects the application's tables that have "outbox" in their name, or one of the columns `$1`. Names are compared in
-/// lowercase and without underscores.
+/// Selects the application's tables that have "outbox" in their name, or one of the columns `$1`.
+/// Names are compared in lowercase and without underscores.
 const CANDIDATE_CONDITION: &str = "\
 class.relpersistence = 'p'
 AND NOT class.relispartition
@@ -42,7 +43,8 @@ AND (replace(class.relname, '_', '') ILIKE '%outbox%'
 const NAME_CONDITION: &str =
     "replace(schema.nspname || '.' || class.relname, '\"', '') = replace($1, '\"', '')";
 
-/// Lists the publications that contain only the table `$1`.`$2`, without a row filter. `pgoutbox` comes first.
+/// Lists the publications that contain only the table `$1`.`$2`, without a row filter. `pgoutbox`
+/// comes first.
 const REUSABLE_PUBLICATIONS_SQL: &str = "\
 SELECT pubname::text
 FROM pg_publication_tables
@@ -83,7 +85,8 @@ pub async fn describe_server(session: &SqlSession) -> Result<FoundServer, Failur
     Ok(FoundServer { version: row.get(0), wal_level: row.get(1), tls: row.get(2) })
 }
 
-/// Returns the tables that are named like an outbox, or have one of `columns` (in lowercase, without underscores).
+/// Returns the tables that are named like an outbox, or have one of `columns` (in lowercase,
+/// without underscores).
 pub async fn candidates(
     session: &SqlSession,
     columns: &[&str],
@@ -103,7 +106,8 @@ pub async fn tables_named(session: &SqlSession, name: &str) -> Result<Vec<FoundO
         .await
 }
 
-/// Returns a publication that the relay can use unchanged, because it has all rows of `table` and no other table.
+/// Returns a publication that the relay can use unchanged, because it has all rows of `table` and
+/// no other table.
 pub async fn reusable_publication(
     session: &SqlSession,
     table: &TableName,
@@ -115,7 +119,8 @@ pub async fn reusable_publication(
     Ok(found.first().map(|row| row.get(0)))
 }
 
-/// Returns the first default name that no slot has. Slot names are shared by all databases of a server.
+/// Returns the first default name that no slot has. Slot names are shared by all databases of a
+/// server.
 pub async fn free_slot_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let found = session.query("listing replication slots", SLOT_NAMES_SQL, &[]).await?;
     let taken: Vec<String> = found.iter().map(|row| row.get(0)).collect();
@@ -124,18 +129,21 @@ pub async fn free_slot_name(session: &SqlSession, dbname: &str) -> Result<String
 
 /// Chooses the name under which an unnamed polling relay stores its state.
 ///
-/// That is [`free_slot_name`], unless an earlier start chose another default name. The free name changes as other
-/// databases create and drop slots, and a relay with a new name would lose its position.
+/// That is [`free_slot_name`], unless an earlier start chose another default name. The free name
+/// changes as other databases create and drop slots, and a relay with a new name would lose its
+/// position.
 pub async fn polling_relay_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let free = free_slot_name(session, dbname).await?;
-    // An error is ignored, because a role that cannot read the stored relays could not resume one either.
+    // An error is ignored, because a role that cannot read the stored relays could not resume one
+    // either.
     let relays = StoredState::all(session).await.unwrap_or_default();
     if relays.iter().any(|relay| relay.row.slot == free) {
         return Ok(free);
     }
-    // Look for the state of an earlier polling trial. It owns no slot, and its *deployment*, the stored record of how it was started,
-    // says that it had no configuration file. The sequence of default names is endless, so the search needs a limit: it tries the two
-    // unnumbered names, and as many numbered names as there are stored relays.
+    // Look for the state of an earlier polling trial. It owns no slot, and its *deployment*, the
+    // stored record of how it was started, says that it had no configuration file. The sequence
+    // of default names is endless, so the search needs a limit: it tries the two unnumbered
+    // names, and as many numbered names as there are stored relays.
     for name in default_names(dbname).take(relays.len() + 2) {
         if let Some(relay) = relays.iter().find(|relay| relay.row.slot == name)
             && !relay.may_own_slot()

@@ -1,5 +1,6 @@
-//! Creates the *inbox* for `pgoutbox init`: a table in a consumer's database that records the IDs of handled events, so
-//! that the consumer can detect duplicates. `role` is always the consumer's database role.
+//! Creates the *inbox* for `pgoutbox init`: a table in a consumer's database that records the IDs
+//! of handled events, so that the consumer can detect duplicates. `role` is always the consumer's
+//! database role.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -10,11 +11,13 @@ use crate::primitives::failure::Failure;
 
 const CREATE_INBOX_SQL: &str = include_str!("../../../migrations/0008_inbox.sql");
 
-/// Tests for the object that [`CREATE_INBOX_SQL`] creates last, so that a partial inbox counts as missing.
+/// Tests for the object that [`CREATE_INBOX_SQL`] creates last, so that a partial inbox counts as
+/// missing.
 const INBOX_EXISTS_SQL: &str =
     "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)') IS NOT NULL";
 
-/// Returns an idempotent script for the consumer's migration tool. It creates the inbox, and grants `role` access.
+/// Returns an idempotent script for the consumer's migration tool. It creates the inbox, and grants
+/// `role` access.
 pub fn script(role: Option<&str>) -> String {
     let grants = role.map(|role| {
         let heading = comment(&format!("Privileges for `{role}`."));
@@ -27,7 +30,8 @@ pub fn script(role: Option<&str>) -> String {
 pub async fn create(session: &SqlSession, role: Option<&str>) -> Result<bool, Failure> {
     let exists =
         session.query_one("looking for an inbox", INBOX_EXISTS_SQL, &[]).await?.get::<_, bool>(0);
-    // Several consumers may start at once, and concurrent `CREATE … IF NOT EXISTS` statements can conflict without a lock.
+    // Several consumers may start at once, and concurrent `CREATE … IF NOT EXISTS` statements can
+    // conflict without a lock.
     let mut steps = if exists { Vec::new() } else { vec![with_init_lock(CREATE_INBOX_SQL)] };
     steps.extend(role.map(grants_sql));
     if !steps.is_empty() {
@@ -36,7 +40,8 @@ pub async fn create(session: &SqlSession, role: Option<&str>) -> Result<bool, Fa
     Ok(!exists)
 }
 
-/// Returns the grants that a consumer needs. The sequence `inbox_duplicates` counts the duplicates that the inbox has detected.
+/// Returns the grants that a consumer needs. The sequence `inbox_duplicates` counts the duplicates
+/// that the inbox has detected.
 fn grants_sql(role: &str) -> String {
     let role = escape_identifier(role);
     format!(

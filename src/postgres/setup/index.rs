@@ -1,7 +1,7 @@
 //! Builds an index on an outbox table for `init`, without blocking writers.
 //!
-//! PostgreSQL cannot index a partitioned table concurrently. So the table gets an empty index, and each partition's index is
-//! built concurrently and attached to it. An interrupted build resumes.
+//! PostgreSQL cannot index a partitioned table concurrently. So the table gets an empty index, and
+//! each partition's index is built concurrently and attached to it. An interrupted build resumes.
 
 use std::time::Duration;
 
@@ -21,16 +21,17 @@ const DROP_INVALID_INDEX_FIX: &str = "drop the index that this attempt left: `SE
 
 /// Returns the name of the newest non-unique index of the table `$1` for the column `$2`.
 ///
-/// A partial index must have the column in its predicate. `indpred` holds the predicate's parse tree, whose text refers to column
-/// number N as `:varattno N`. For any other index, `indpred` is NULL, and the index must start with the column.
+/// A partial index must have the column in its predicate. `indpred` holds the predicate's parse
+/// tree, whose text refers to column number N as `:varattno N`. For any other index, `indpred` is
+/// NULL, and the index must start with the column.
 const NEWEST_INDEX_SQL: &str = "\
 SELECT indexrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
 ORDER BY indexrelid DESC LIMIT 1";
 
-/// Returns the OID of the newest invalid index of the table `$1` for the column `$2`, matched as in [`NEWEST_INDEX_SQL`].
-/// A partitioned index is invalid until every partition's index is attached.
+/// Returns the OID of the newest invalid index of the table `$1` for the column `$2`, matched as in
+/// [`NEWEST_INDEX_SQL`]. A partitioned index is invalid until every partition's index is attached.
 const INCOMPLETE_INDEX_SQL: &str = "\
 SELECT indexrelid::bigint FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisvalid AND NOT indisunique
@@ -40,9 +41,11 @@ ORDER BY indexrelid DESC LIMIT 1";
 /// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`.
 ///
 /// - `tree` lists that index and all indexes that are attached below it.
-/// - `next` picks a partition whose parent has an invalid index in `tree`, and which has attached no index to it.
-/// - `unattached` looks for an index of that partition with the same definition as the parent's index. Only the part from `USING` on
-///   (`method`) is compared, which the regular expression `$2` extracts.
+/// - `next` picks a partition whose parent has an invalid index in `tree`, and which has attached
+///   no index to it.
+/// - `unattached` looks for an index of that partition with the same definition as the parent's
+///   index. Only the part from `USING` on (`method`) is compared, which the regular expression `$2`
+///   extracts.
 const NEXT_PARTITION_SQL: &str = "\
 WITH RECURSIVE tree (index) AS (
     SELECT $1::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = index
@@ -80,21 +83,24 @@ struct UnindexedPartition {
 #[derive(Debug)]
 pub struct IndexBuilder {
     session: SqlSession,
-    /// Whether the SQL session goes through a connection pooler, where the role's timeouts remain in effect.
+    /// Whether the SQL session goes through a connection pooler, where the role's timeouts remain
+    /// in effect.
     is_pooled: bool,
     /// How long a statement that needs a lock is retried.
     timeout: Duration,
 }
 
 impl IndexBuilder {
-    /// Connects, and disables the timeouts unless the connection goes through a pooler. They must be disabled for the
-    /// whole SQL session, because a concurrent build cannot run inside a transaction.
+    /// Connects, and disables the timeouts unless the connection goes through a pooler. They must
+    /// be disabled for the whole SQL session, because a concurrent build cannot run inside a
+    /// transaction.
     pub async fn connect(
         settings: &Settings,
         application_name: &str,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        // With `may_be_pooled: false`, a login through a pooler fails. Trying that first reveals whether there is a pooler.
+        // With `may_be_pooled: false`, a login through a pooler fails. Trying that first reveals
+        // whether there is a pooler.
         let direct = Settings { may_be_pooled: false, ..settings.clone() };
         let (session, is_pooled) = match connect(&direct, application_name).await {
             Err(_) if settings.may_be_pooled => (connect(settings, application_name).await?, true),
@@ -119,7 +125,8 @@ impl IndexBuilder {
         }
         // The index of a table without partitions is valid immediately.
         let Some(root) = self.incomplete_index_oid(table, index).await? else { return Ok(()) };
-        // A partition takes two iterations: one creates its index, and the next finds and attaches it.
+        // A partition takes two iterations: one creates its index, and the next finds and attaches
+        // it.
         let mut last_indexed: Option<String> = None;
         while let Some(UnindexedPartition { parent, table, is_partitioned, unattached }) = self
             .session
@@ -144,7 +151,8 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built, so that `drop` removes it with the trial.
+    /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built, so that `drop`
+    /// removes it with the trial.
     pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
         let row = self
             .session
@@ -167,7 +175,8 @@ impl IndexBuilder {
         Ok(row.map(|row| row.get(0)))
     }
 
-    /// Creates the index on the one relation with the quoted name `table`: empty if it is partitioned, or else concurrently.
+    /// Creates the index on the one relation with the quoted name `table`: empty if it is
+    /// partitioned, or else concurrently.
     async fn create(
         &self,
         table: &str,

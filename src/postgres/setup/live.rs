@@ -1,4 +1,5 @@
-//! Runs the queries and changes of `pgoutbox init` on a connected server. `admin::init` decides which of them are needed.
+//! Runs the queries and changes of `pgoutbox init` on a connected server. `admin::init` decides
+//! which of them are needed.
 
 use tokio_postgres::types::ToSql;
 
@@ -12,7 +13,8 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// Returns the current user, and whether the role `$1` may replicate, which is NULL if that role does not exist.
+/// Returns the current user, and whether the role `$1` may replicate, which is NULL if that role
+/// does not exist.
 const ROLE_SQL: &str = "\
 SELECT current_user::text, role.rolreplication OR role.rolsuper
 FROM (SELECT) AS one
@@ -20,8 +22,9 @@ LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 
 /// Returns the three fields of [`Partitioning`], in order, for the table `$1`.`$2`.
 ///
-/// A table has daily partitions if one partition is named `TABLE_default` and another `TABLE_YYYYMMDD`, whose suffix has 9 characters.
-/// The functions that maintain those partitions would be an unreliable sign, because `pgoutbox drop` removes them and keeps the partitions.
+/// A table has daily partitions if one partition is named `TABLE_default` and another
+/// `TABLE_YYYYMMDD`, whose suffix has 9 characters. The functions that maintain those partitions
+/// would be an unreliable sign, because `pgoutbox drop` removes them and keeps the partitions.
 const PARTITIONING_SQL: &str = "\
 SELECT root.relkind = 'p',
        coalesce(bool_or(leaf.relname::text = root.relname || '_default')
@@ -51,13 +54,14 @@ pub struct Partitioning {
     pub is_partitioned: bool,
     /// The partitions are named like those that the relay creates.
     pub is_daily: bool,
-    /// The table is partitioned by `created_at` and has only its default partition, as `init --print --migration` creates
-    /// it. Another tool may be meant to add the other partitions.
+    /// The table is partitioned by `created_at` and has only its default partition, as `init
+    /// --print --migration` creates it. Another tool may be meant to add the other partitions.
     has_only_default: bool,
 }
 
 impl Partitioning {
-    /// Warns if the table has only its default partition. Call this only if the relay does not maintain its partitions.
+    /// Warns if the table has only its default partition. Call this only if the relay does not
+    /// maintain its partitions.
     pub fn warning(&self, table: &TableName) -> Option<Finding> {
         let message =
             "has only its default partition, and the relay creates no daily partitions for it";
@@ -83,16 +87,18 @@ pub async fn create_table(
     session.batch(&format!("creating table `{name}`"), &table_sql(table, is_partitioned)).await
 }
 
-/// Runs a migration of the state tables, under the advisory lock that serializes concurrent runs of `init`.
+/// Runs a migration of the state tables, under the advisory lock that serializes concurrent runs of
+/// `init`.
 pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
     session.batch("creating tables in `pgoutbox`", &with_init_lock(sql)).await
 }
 
-/// Runs `sql`, which creates or alters the publication. It fails without committing if the application's updates or
-/// deletes would then fail on a table without a replica identity.
+/// Runs `sql`, which creates or alters the publication. It fails without committing if the
+/// application's updates or deletes would then fail on a table without a replica identity.
 ///
-/// `already_affected` lists the tables that had this problem before, and so do not prevent the change. Each comes with the relations
-/// that lack a replica identity: the table itself, or some of its partitions.
+/// `already_affected` lists the tables that had this problem before, and so do not prevent the
+/// change. Each comes with the relations that lack a replica identity: the table itself, or some of
+/// its partitions.
 pub async fn change_publication(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -103,7 +109,8 @@ pub async fn change_publication(
 ) -> Result<(), Failure> {
     // Open a transaction that runs `sql` with the SQL session's own timeouts.
     session.begin(error_context, Limits::INHERITED, sql).await?;
-    // The open transaction already sees the changed publication, so this lists the tables that would have the problem after a commit.
+    // The open transaction already sees the changed publication, so this lists the tables that
+    // would have the problem after a commit.
     let affected = preflight::coverage(session, config, catalog).await?.without_replica_identity;
     // Returning early leaves the transaction uncommitted, so the change never takes effect.
     if let Some(table) = affected.iter().find(|it| !already_affected.contains(it)) {
@@ -126,8 +133,8 @@ pub async fn grant_if_missing(
     Ok(is_missing)
 }
 
-/// Counts the rows to backfill, which match the SQL `condition` and the table's row filter. Returns `None` if that takes
-/// more than 5 seconds.
+/// Counts the rows to backfill, which match the SQL `condition` and the table's row filter. Returns
+/// `None` if that takes more than 5 seconds.
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,

@@ -1,7 +1,7 @@
 //! Renders the outbox tables as plain SQL for a migration tool (`init --print --migration`).
 //!
-//! A migration runs in one transaction, as the application's role, in every environment. It therefore names no role,
-//! database, publication or slot, and changes no setting.
+//! A migration runs in one transaction, as the application's role, in every environment. It
+//! therefore names no role, database, publication or slot, and changes no setting.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -12,8 +12,9 @@ use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::quote::qualified;
 use crate::primitives::failure::Failure;
 
-/// Returns the SQL that creates the outbox tables, their polling indexes, and the *schedule tables*, in which events
-/// wait until they are due. It ends with a comment that gives the `init` command for the rest of the setup.
+/// Returns the SQL that creates the outbox tables, their polling indexes, and the *schedule
+/// tables*, in which events wait until they are due. It ends with a comment that gives the `init`
+/// command for the rest of the setup.
 pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<String, Failure> {
     if source.tables.is_empty() {
         let failure = Failure::configuration("`--migration` has no table to create");
@@ -24,10 +25,11 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
 
     let mut sql = String::new();
     for table in &source.tables {
-        // Remove `IF NOT EXISTS`, so that the migration fails if the table exists. That table may be in use, and the `CREATE INDEX`
-        // below would block its writers.
+        // Remove `IF NOT EXISTS`, so that the migration fails if the table exists. That table may
+        // be in use, and the `CREATE INDEX` below would block its writers.
         sql += &table_sql(table, options.partitioned).replacen("TABLE IF NOT EXISTS", "TABLE", 1);
-        // `Table` is the polling mode. It finds rows by their transaction ID (`xid`), and orders them by their identity column (`seq`).
+        // `Table` is the polling mode. It finds rows by their transaction ID (`xid`), and orders
+        // them by their identity column (`seq`).
         if source.mode == SourceMode::Table {
             let name = escape_identifier(&index_name(&table.table));
             sql += &format!(
@@ -44,8 +46,9 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
     } else {
         "state tables"
     };
-    // The application may write events between the migration and `init`. `--existing send` makes the relay deliver those too.
-    // Without `slot`, the relay is temporary and keeps no position, so the option does not apply.
+    // The application may write events between the migration and `init`. `--existing send` makes
+    // the relay deliver those too. Without `slot`, the relay is temporary and keeps no
+    // position, so the option does not apply.
     let existing = if source.slot.is_some() { " --existing send" } else { "" };
     let partitioned = if options.partitioned { " --create-table --partitioned" } else { "" };
     let notify = if options.notify { " --notify" } else { "" };
@@ -55,7 +58,8 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
     ))
 }
 
-/// Returns the SQL that creates only the schedule tables, for a database that already has its outbox tables.
+/// Returns the SQL that creates only the schedule tables, for a database that already has its
+/// outbox tables.
 pub fn schedule_migration(source: &PostgresConfig) -> Result<String, Failure> {
     let sql: String = ScheduleTable::all(source).iter().map(|it| it.create_sql() + "\n").collect();
     if sql.is_empty() {

@@ -1,4 +1,5 @@
-//! Renders a relay's whole setup as a psql script that a DBA can review and run (`init --print`). It needs no connection.
+//! Renders a relay's whole setup as a psql script that a DBA can review and run (`init --print`).
+//! It needs no connection.
 
 use std::time::Duration;
 
@@ -20,11 +21,12 @@ use crate::postgres::store::format;
 use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
 
-/// Creates the slot and the relay's row in `pgoutbox.relay`. It refuses to do so before the publication exists, or to replace a lost
-/// slot. The steps that can fail come first, because a rollback does not remove a slot.
+/// Creates the slot and the relay's row in `pgoutbox.relay`. It refuses to do so before the
+/// publication exists, or to replace a lost slot. The steps that can fail come first, because a
+/// rollback does not remove a slot.
 ///
-/// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it has to wait for other
-/// transactions ("snapshot reference … is not owned by resource owner").
+/// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it
+/// has to wait for other transactions ("snapshot reference … is not owned by resource owner").
 const CREATE_SLOT_SQL: &str = include_str!("../../../migrations/0004_slot.sql");
 
 /// Creates the row in `pgoutbox.relay` of a polling relay, which has no slot.
@@ -32,7 +34,8 @@ const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_
 
 /// PostgreSQL truncates longer identifiers.
 const MAX_IDENTIFIER_BYTES: usize = 63;
-/// How much of a table's name fits into an index name: 63 bytes, less 9 for `_` and the hash, and 12 for `_xid_seq_idx`.
+/// How much of a table's name fits into an index name: 63 bytes, less 9 for `_` and the hash, and
+/// 12 for `_xid_seq_idx`.
 const MAX_INDEX_PREFIX_BYTES: usize = 42;
 
 /// The options of `init` that affect the script.
@@ -120,7 +123,8 @@ pub fn script(
             &[
                 ("$slot$", &literal(slot)),
                 ("$publication$", &publication),
-                // The template's dollar quotes need a delimiter that does not occur in the publication's name.
+                // The template's dollar quotes need a delimiter that does not occur in the
+                // publication's name.
                 ("$pgoutbox$", &dollar_quote(&publication)),
             ],
         );
@@ -140,7 +144,8 @@ fn create_publication_sql(source: &PostgresConfig) -> String {
     format!("DO {quote}\n{body}\n{quote};\n")
 }
 
-/// Returns the part of a polling relay's script that follows the outbox tables: state tables, grants, triggers and indexes.
+/// Returns the part of a polling relay's script that follows the outbox tables: state tables,
+/// grants, triggers and indexes.
 fn polling_setup_sql(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -159,7 +164,8 @@ fn polling_setup_sql(
         script.push_str(&daily_partitions_sql(&source.tables, settings));
     }
 
-    // A polling relay has no slot, but the setting `slot` still names its stored state and its triggers.
+    // A polling relay has no slot, but the setting `slot` still names its stored state and its
+    // triggers.
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&REGISTER_POLLING_RELAY_SQL.replace("$slot$", &name));
     script.push_str(
@@ -199,10 +205,11 @@ fn polling_setup_sql(
     script
 }
 
-/// Returns PostgreSQL's default name for the polling index, so that the script recognizes one that `init` created.
+/// Returns PostgreSQL's default name for the polling index, so that the script recognizes one that
+/// `init` created.
 ///
-/// A name over 63 bytes is shortened with a hash. Plain truncation could give two tables the same index name, and
-/// `IF NOT EXISTS` would then skip the second index.
+/// A name over 63 bytes is shortened with a hash. Plain truncation could give two tables the same
+/// index name, and `IF NOT EXISTS` would then skip the second index.
 pub(super) fn index_name(table: &str) -> String {
     let name = format!("{table}_xid_seq_idx");
     if name.len() <= MAX_IDENTIFIER_BYTES {
@@ -218,8 +225,9 @@ pub(super) fn index_name(table: &str) -> String {
     format!("{prefix}_{hash:08x}_xid_seq_idx")
 }
 
-/// Returns the SQL that creates the schedule tables, in which events wait until they are due, and grants access to them.
-/// The SQL first checks that no publication with subscribers would include the new table, which those subscribers do not have.
+/// Returns the SQL that creates the schedule tables, in which events wait until they are due, and
+/// grants access to them. The SQL first checks that no publication with subscribers would include
+/// the new table, which those subscribers do not have.
 fn schedule_tables_sql(source: &PostgresConfig, settings: &Settings) -> String {
     let tables = ScheduleTable::all(source).into_iter().map(|table| table.for_role(&settings.user));
     tables.map(|table| table.guarded_create_sql(source) + &table.grant_sql()).collect()
@@ -235,13 +243,14 @@ fn status_column_grants(tables: &[TableConfig], settings: &Settings) -> String {
     tables.iter().filter_map(grant).collect()
 }
 
-/// Returns the SQL that creates each table's partition maintenance functions, lets the relay call them, and creates the
-/// partitions for the coming days.
+/// Returns the SQL that creates each table's partition maintenance functions, lets the relay call
+/// them, and creates the partitions for the coming days.
 fn daily_partitions_sql(tables: &[TableConfig], settings: &Settings) -> String {
     let sql_for_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
         let grants: String = grants.map(|(grant, _is_granted_query)| grant + ";\n").collect();
-        // The functions are overloaded for each table's row type, so the argument `NULL::table` selects the table.
+        // The functions are overloaded for each table's row type, so the argument `NULL::table`
+        // selects the table.
         let functions = partition_functions_sql(table);
         let name = qualified(table);
         format!(
@@ -274,7 +283,8 @@ mod tests {
 
     #[test]
     fn long_table_names_get_distinct_index_names() {
-        // The two table names have 62 bytes, and differ only in the last. The `a` makes the prefix limit fall inside a two-byte `é`.
+        // The two table names have 62 bytes, and differ only in the last. The `a` makes the prefix
+        // limit fall inside a two-byte `é`.
         let [first, second] = [1, 2].map(|n| index_name(&format!("a{}{n}", "é".repeat(30))));
         assert!(first.len() <= 63, "{first}");
         assert_ne!(first, second);

@@ -1,6 +1,8 @@
-//! Builds the statements that `init` runs and `init --print` prints: outbox tables, partition functions and grants.
+//! Builds the statements that `init` runs and `init --print` prints: outbox tables, partition
+//! functions and grants.
 //!
-//! The templates are written for the table `public.outbox`, which is replaced with the configured name.
+//! The templates are written for the table `public.outbox`, which is replaced with the configured
+//! name.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -9,7 +11,8 @@ use crate::postgres::client::Settings;
 use crate::postgres::jobs::retention::drop_partition_signature;
 use crate::postgres::replication::quote::{TableName, fill_template, literal, qualified};
 
-/// The key of the advisory lock of `init`. It spells `pgoutbox`, so no other application is likely to use it.
+/// The key of the advisory lock of `init`. It spells `pgoutbox`, so no other application is likely
+/// to use it.
 const INIT_LOCK_KEY: i64 = i64::from_be_bytes(*b"pgoutbox");
 
 const OUTBOX_TABLE_TEMPLATE: &str = include_str!("../../../migrations/0001_outbox.sql");
@@ -28,8 +31,9 @@ pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
 
     let default_partition =
         TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
-    // The primary key of a partitioned table must include the partition key, so it becomes `(id, created_at)`. `fill_template` replaces
-    // the first text of each pair with the second. The template declares `id uuid PRIMARY KEY DEFAULT …`, and ends with the line `);`.
+    // The primary key of a partitioned table must include the partition key, so it becomes `(id,
+    // created_at)`. `fill_template` replaces the first text of each pair with the second. The
+    // template declares `id uuid PRIMARY KEY DEFAULT …`, and ends with the line `);`.
     let create_table = fill_template(
         OUTBOX_TABLE_TEMPLATE,
         &[
@@ -46,13 +50,14 @@ pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
     )
 }
 
-/// Returns the SQL that creates the functions with which the relay creates and drops the table's daily partitions.
+/// Returns the SQL that creates the functions with which the relay creates and drops the table's
+/// daily partitions.
 pub fn partition_functions_sql(table: &TableConfig) -> String {
     PARTITION_FUNCTIONS_TEMPLATE.replace("public.outbox", &qualified(table))
 }
 
-/// Returns the grants that let the relay call the partition functions, as pairs like those of [`grants`]. The relay may
-/// drop partitions only if the table has retention.
+/// Returns the grants that let the relay call the partition functions, as pairs like those of
+/// [`grants`]. The relay may drop partitions only if the table has retention.
 pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
     let name = qualified(table);
     let role = escape_identifier(&settings.user);
@@ -72,8 +77,8 @@ pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String
     functions.into_iter().map(grant).collect()
 }
 
-/// Returns the grants that the relay's role needs for `tables`, apart from REPLICATION. Each pair is a `GRANT` statement
-/// and a query that returns whether the role already has those privileges.
+/// Returns the grants that the relay's role needs for `tables`, apart from REPLICATION. Each pair
+/// is a `GRANT` statement and a query that returns whether the role already has those privileges.
 pub fn grants(
     config: &Config<PostgresConfig>,
     tables: &[TableConfig],
@@ -122,16 +127,16 @@ pub fn schema_grant(schema: &str, settings: &Settings) -> (String, String) {
     privilege_grant(settings, "USAGE", "SCHEMA", &escape_identifier(schema), schema)
 }
 
-/// Prefixes `sql` with an advisory lock that serializes concurrent runs of `init`, and suppresses the notices about
-/// objects that already exist.
+/// Prefixes `sql` with an advisory lock that serializes concurrent runs of `init`, and suppresses
+/// the notices about objects that already exist.
 pub fn with_init_lock(sql: &str) -> String {
     format!(
         "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK_KEY});\n{sql}"
     )
 }
 
-/// Builds one pair of [`grants`]. `GRANT` takes the object's quoted name. The `has_…_privilege` functions take
-/// `lookup_name`, which is quoted only for a table.
+/// Builds one pair of [`grants`]. `GRANT` takes the object's quoted name. The `has_…_privilege`
+/// functions take `lookup_name`, which is quoted only for a table.
 fn privilege_grant(
     settings: &Settings,
     privileges: &str,

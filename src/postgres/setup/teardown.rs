@@ -1,16 +1,18 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
-//! [`RelayToDrop`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and [`execute`] runs that plan.
-//! The *targets* of a drop are one relay, or the shards of a set.
+//! [`RelayToDrop`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and
+//! [`execute`] runs that plan. The *targets* of a drop are one relay, or the shards of a set.
 //! The other submodules provide the refusals and the advice of the command:
 //!
-//! - `undelivered` finds the reasons to require `--force`: the relay is still running, or has undelivered events.
-//! - `leftovers` lists the indexes, daily partitions and privileges that remain on the application's tables.
+//! - `undelivered` finds the reasons to require `--force`: the relay is still running, or has
+//!   undelivered events.
+//! - `leftovers` lists the indexes, daily partitions and privileges that remain on the
+//!   application's tables.
 //! - `privileges` builds the `REVOKE` statements that are printed with that list.
 //!
-//! Triggers are dropped first, each in its own transaction, because that locks their table. A relay still works without
-//! them if a later step fails. The other objects are dropped in one transaction, with the slot last, because a ROLLBACK
-//! does not restore a dropped slot.
+//! Triggers are dropped first, each in its own transaction, because that locks their table. A relay
+//! still works without them if a later step fails. The other objects are dropped in one
+//! transaction, with the slot last, because a ROLLBACK does not restore a dropped slot.
 
 mod target;
 mod privileges;

@@ -1,7 +1,7 @@
 //! Reads events directly from the outbox tables, in polling mode and during every backfill.
 //!
-//! The backend starts a [`TableSource`], which is its handle to the *poller* task. Only the instance that holds the
-//! *lease*, a time-limited claim in the stored state, may poll.
+//! The backend starts a [`TableSource`], which is its handle to the *poller* task. Only the
+//! instance that holds the *lease*, a time-limited claim in the stored state, may poll.
 //!
 //! ```text
 //!  poller (task; ordinary connection, or a pooler's) ══ batches ══▶ relay
@@ -10,20 +10,22 @@
 //!     └── ledger: writes the progress, the lease and the status columns to PostgreSQL
 //! ```
 //!
-//! No statement depends on the state of an SQL session, so a pooler may run each one on a different connection.
+//! No statement depends on the state of an SQL session, so a pooler may run each one on a different
+//! connection.
 //!
 //! The submodules share the following terms.
 //!
 //! - A *round* is one pass of the poller through all tables. A *read* goes through one table in
 //!   *pages* of rows, for a round or a backfill. Its *cursor* says where it continues.
 //! - The poller's *feed* holds its channels to the relay, and its *ledger*, which holds the relay's
-//!   state. `ledger.record` changes `ledger.state` immediately, and the stored state once all events
-//!   sent so far are settled.
+//!   state. `ledger.record` changes `ledger.state` immediately, and the stored state once all
+//!   events sent so far are settled.
 //! - `ledger.owner` is this session's right to write the stored state, and has that state as last
 //!   written. Its `holder` identifies the session, so that its writes fail after a takeover.
 //! - A *copy* is an event that is already stored as parked, dead or skipped, so that a read must
 //!   omit its row. The two are matched by their digest.
-//! - A row's *identity* is the text by which it is found again for marking, such as its primary key.
+//! - A row's *identity* is the text by which it is found again for marking, such as its primary
+//!   key.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -109,17 +111,21 @@ pub struct PollingSetup {
     pub settings: Settings,
     pub application_name: String,
     pub source: PostgresConfig,
-    /// The poller appends the digests of its settled events here, so that a later session can suppress those events if the slot streams
-    /// them again. It is `None` if no slot will do so.
+    /// The poller appends the digests of its settled events here, so that a later session can
+    /// suppress those events if the slot streams them again. It is `None` if no slot will do
+    /// so.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
-    /// At its start, a session compares each table's rows with the parked events, so that it does not send those rows again. This lists
-    /// the tables for which that comparison failed, each with the failure. The session must not read them.
+    /// At its start, a session compares each table's rows with the parked events, so that it does
+    /// not send those rows again. This lists the tables for which that comparison failed, each
+    /// with the failure. The session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
-    /// The result of that comparison, by table OID: a filter that recognizes the rows whose events are already parked.
+    /// The result of that comparison, by table OID: a filter that recognizes the rows whose events
+    /// are already parked.
     pub parked_digests: HashMap<u32, CopyFilter>,
 }
 
-/// The handle to a running poller. The events arrive separately, on the channel that [`Self::start`] returns.
+/// The handle to a running poller. The events arrive separately, on the channel that
+/// [`Self::start`] returns.
 #[derive(Debug)]
 pub struct TableSource {
     health: Arc<Mutex<Health>>,
@@ -131,13 +137,14 @@ pub struct TableSource {
     keeps_lease: Arc<AtomicBool>,
     /// Receives the poller's result. `None` once that has been received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
-    /// Whether the poller failed at an *unsendable* row: one that the server cannot return, for example because of its encoding or size.
+    /// Whether the poller failed at an *unsendable* row: one that the server cannot return, for
+    /// example because of its encoding or size.
     failed_at_unsendable_row: bool,
 }
 
 impl TableSource {
-    /// Spawns the poller, and returns its handle and its batches. The events get positions from `start` on. `owner` is the
-    /// session's exclusive right to write the stored state.
+    /// Spawns the poller, and returns its handle and its batches. The events get positions from
+    /// `start` on. `owner` is the session's exclusive right to write the stored state.
     pub fn start(
         polling: PollingSetup,
         session: SqlSession,
@@ -153,7 +160,8 @@ impl TableSource {
         let health = Arc::new(Mutex::new(Health { server_position: start, ..Health::default() }));
         let owned_until = owner.owned_until();
 
-        // The ledger tracks the pages of rows that were sent. The feed bundles it with the poller's channels to the relay.
+        // The ledger tracks the pages of rows that were sent. The feed bundles it with the poller's
+        // channels to the relay.
         let ledger = Ledger::new(owner, start, polling.overlap.clone());
         let feed = Feed {
             ledger,
@@ -181,7 +189,8 @@ impl TableSource {
         (source, batches)
     }
 
-    /// Tells the poller that all events up to `position` are settled. The confirmed position never moves backwards.
+    /// Tells the poller that all events up to `position` are settled. The confirmed position never
+    /// moves backwards.
     pub fn confirm(&self, position: Position) {
         let Some(sender) = &self.confirmed else { return };
         sender.send_if_modified(|confirmed| {
@@ -207,7 +216,8 @@ impl TableSource {
         health
     }
 
-    /// Returns the time from which another instance may hold the lease, so that the core must stop sending.
+    /// Returns the time from which another instance may hold the lease, so that the core must stop
+    /// sending.
     pub fn owned_until(&self) -> Option<Now> {
         self.owned_until.as_ref().map(|it| *it.borrow())
     }
@@ -231,10 +241,11 @@ impl TableSource {
         self.join_poller().await
     }
 
-    /// Stops the poller and ignores its result. The next session resumes from the stored state, so the return value only
-    /// tells it whether an unsendable row ended this one.
+    /// Stops the poller and ignores its result. The next session resumes from the stored state, so
+    /// the return value only tells it whether an unsendable row ended this one.
     pub async fn abandon(self) -> EndedSession {
-        // `EndedSession::unsendable` holds the row's commit LSN. A polled row has none, so zero stands in for it.
+        // `EndedSession::unsendable` holds the row's commit LSN. A polled row has none, so zero
+        // stands in for it.
         let unsendable = self.failed_at_unsendable_row.then_some(Lsn::ZERO);
         drop(self.finish().await);
         EndedSession { unsendable, ..EndedSession::default() }
@@ -248,16 +259,18 @@ impl TableSource {
     }
 }
 
-/// Whether the server failed to send a value because of its encoding (SQLSTATE class 22), its size (54) or an internal
-/// error (XX).
+/// Whether the server failed to send a value because of its encoding (SQLSTATE class 22), its size
+/// (54) or an internal error (XX).
 fn is_unsendable(failure: &Failure) -> bool {
     let Some(code) = failure.error_code() else { return false };
     ["22", "54", "XX"].iter().any(|class| code.starts_with(class))
 }
 
-/// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
+/// Whether a statement failed because of its table, so that the connection and other tables are
+/// unaffected.
 pub(in crate::postgres) fn is_table_specific(failure: &Failure) -> bool {
-    // Class 08 is a connection error, and 57P a shutdown or termination. Fencing means that another instance took over.
+    // Class 08 is a connection error, and 57P a shutdown or termination. Fencing means that another
+    // instance took over.
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
     !StateOwner::is_fenced(failure) && failure.error_code().is_some_and(|code| !ends_session(code))
 }

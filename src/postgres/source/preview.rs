@@ -1,16 +1,16 @@
 //! A read-only source that needs nothing but `SELECT`, for `run --url` and `tail`.
 //!
 //! The preview stores nothing and updates no row, so it is safe beside any other reader of the
-//! outbox, and it also works on a standby server. In return it is not a durable relay: it misses the rows
-//! that are written while it is stopped, and those that are deleted between two queries.
+//! outbox, and it also works on a standby server. In return it is not a durable relay: it misses
+//! the rows that are written while it is stopped, and those that are deleted between two queries.
 //!
 //! To *show* a row is to send it to the relay. A *preview round* shows the new
 //! rows of every table. Unlike a polling round, it stores no progress.
 //!
 //! Updated rows look new, so the preview remembers the *key* of each row that it has shown or that
 //! existed at the start. This is not an ordering key. It consists of the row's *rank*, which is its
-//! identity value or creation time, and a digest of its identifying columns. Every row whose rank is
-//! below the *floor* counts as known without a key.
+//! identity value or creation time, and a digest of its identifying columns. Every row whose rank
+//! is below the *floor* counts as known without a key.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -52,8 +52,8 @@ pub struct Preview {
 }
 
 impl Preview {
-    /// Notes which rows exist, and starts to read. Every row that commits after this returns is new.
-    /// `start` selects the existing rows that are sent too.
+    /// Notes which rows exist, and starts to read. Every row that commits after this returns is
+    /// new. `start` selects the existing rows that are sent too.
     pub async fn start(
         config: &Config<PostgresConfig>,
         start: &PreviewStart,
@@ -83,8 +83,8 @@ impl Preview {
     }
 }
 
-/// Raises `reader_iterations` on a timer, which keeps the liveness probe passing even during a long scan. That cannot hide a hanging
-/// query, because every query has its own deadline.
+/// Raises `reader_iterations` on a timer, which keeps the liveness probe passing even during a long
+/// scan. That cannot hide a hanging query, because every query has its own deadline.
 ///
 /// The function never returns. It has its return type only to share a `JoinSet` with the reader.
 async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {

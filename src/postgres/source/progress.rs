@@ -1,16 +1,19 @@
-//! Decides what a streaming session tells the slot, and what it stores about its tables (docs/internals/design.md).
+//! Decides what a streaming session tells the slot, and what it stores about its tables
+//! (docs/internals/design.md).
 //!
-//! [`Tracker::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has to do. Nothing here
-//! waits, reads a clock or runs SQL, so the simulation runs this code against a model of PostgreSQL.
+//! [`Tracker::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver
+//! has to do. Nothing here waits, reads a clock or runs SQL, so the simulation runs this code
+//! against a model of PostgreSQL.
 //!
 //! ```text
 //!  reader: StreamState ── StreamReport ──▶ guard: Tracker ── Query ──▶ PostgreSQL
 //!                      ◀───── Permit ─────                ◀─ Response ─
 //! ```
 //!
-//! The tracker works in [*checks*](check): fixed sequences of queries, with at most one in flight. A check takes a
-//! snapshot, reads the catalog, verifies that the publication covers the tables, and stores the progress. Once the stream
-//! is settled past a snapshot, that snapshot can be stored as a *checkpoint*, which makes its rows processed.
+//! The tracker works in [*checks*](check): fixed sequences of queries, with at most one in flight.
+//! A check takes a snapshot, reads the catalog, verifies that the publication covers the tables,
+//! and stores the progress. Once the stream is settled past a snapshot, that snapshot can be stored
+//! as a *checkpoint*, which makes its rows processed.
 //!
 //! The submodules share these terms:
 //!
@@ -77,11 +80,13 @@ use crate::postgres::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
-/// How long checks must keep failing before a transient cause, such as a lock or too many connections, is reported to operators.
+/// How long checks must keep failing before a transient cause, such as a lock or too many
+/// connections, is reported to operators.
 const TRANSIENT_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
-/// The steps of a clean stop. The last write of the stored state adds WAL, and `pg_upgrade` refuses a slot with unconfirmed changes. The
-/// relay therefore streams and confirms up to the end of that write before it stops.
+/// The steps of a clean stop. The last write of the stored state adds WAL, and `pg_upgrade` refuses
+/// a slot with unconfirmed changes. The relay therefore streams and confirms up to the end of that
+/// write before it stops.
 ///
 /// ```text
 /// FinalCheckpoint ──▶ AwaitingStream ──▶ Verifying ──▶ done
@@ -90,15 +95,18 @@ const TRANSIENT_FAILURE_GRACE: Duration = Duration::from_secs(60);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Closing {
-    /// The tracker runs a check that takes a checkpoint without the usual delay, and then reads the end of the WAL.
+    /// The tracker runs a check that takes a checkpoint without the usual delay, and then reads the
+    /// end of the WAL.
     FinalCheckpoint,
     /// The tracker waits until the reader has reached `end`, the end of the WAL.
     AwaitingStream { end: Lsn },
-    /// The tracker runs another check. The stop is complete at `end`, unless that check stores a later position than `stored`.
+    /// The tracker runs another check. The stop is complete at `end`, unless that check stores a
+    /// later position than `stored`.
     Verifying { end: Lsn, stored: Lsn },
 }
 
-/// The state machine that runs the checks of one streaming session, and issues the reader's permits.
+/// The state machine that runs the checks of one streaming session, and issues the reader's
+/// permits.
 #[derive(Debug)]
 pub struct Tracker {
     config: Arc<TrackerConfig>,
@@ -121,7 +129,8 @@ pub struct Tracker {
     covered_signature: Option<String>,
     /// The end of the WAL after the last write of the stored state.
     written_to: Lsn,
-    /// Chooses which snapshots become checkpoints, and keeps the chosen one until the stream is settled past it.
+    /// Chooses which snapshots become checkpoints, and keeps the chosen one until the stream is
+    /// settled past it.
     checkpoints: Checkpoints,
     pinned: PinnedTables,
     /// The periods in which the reader has fallen back from pgoutput protocol 2 to protocol 1.
@@ -137,8 +146,9 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// `owned` is the stored state of which the session has taken ownership. It is `None` for a session that stores nothing, such as
-    /// one with a temporary slot, and `permit.has_state` is then false. The first check follows [`Input::Connected`].
+    /// `owned` is the stored state of which the session has taken ownership. It is `None` for a
+    /// session that stores nothing, such as one with a temporary slot, and `permit.has_state`
+    /// is then false. The first check follows [`Input::Connected`].
     pub fn new(config: TrackerConfig, owned: Option<OwnedState>) -> Self {
         let has_state = owned.is_some();
         let drain_end = config.drain.as_ref().map(|it| it.wal_end);
@@ -201,19 +211,22 @@ impl Tracker {
         effects.wake_at = self.wake_at(now);
     }
 
-    /// Whether a non-urgent request for a check ([`Urgency::Routine`]) would have any effect. It has none if one is already pending.
+    /// Whether a non-urgent request for a check ([`Urgency::Routine`]) would have any effect. It
+    /// has none if one is already pending.
     pub fn accepts_routine_request(&self) -> bool {
         !self.schedule.has_routine_request()
     }
 
-    /// Returns when the next [`Input::Tick`] is needed, or `None` while the tracker waits for a response or a connection.
+    /// Returns when the next [`Input::Tick`] is needed, or `None` while the tracker waits for a
+    /// response or a connection.
     fn wake_at(&self, now: Instant) -> Option<Instant> {
         match self.closing {
             _ if self.check.is_some() => None,
             Some(Closing::AwaitingStream { .. }) => Some(now + schedule::MIN_PAUSE),
             Some(_) => None,
             None => {
-                // Checks run more often while there will soon be a checkpoint to store, or a pinned table awaits a survey or a new session.
+                // Checks run more often while there will soon be a checkpoint to store, or a pinned
+                // table awaits a survey or a new session.
                 let is_busy = self.permit.has_state
                     && (self.checkpoints.is_busy(self.report.transactions)
                         || self.pinned.is_busy());
@@ -229,8 +242,9 @@ impl Tracker {
                 self.begin_check(now, effects);
             }
             Some(Closing::AwaitingStream { .. }) if self.report.blocked_since.is_some() => {
-                // The permit is holding the reader back, so the reader will not reach the end of the WAL. Setting `final_position`
-                // completes the stop, and zero means that there is no position to confirm.
+                // The permit is holding the reader back, so the reader will not reach the end of
+                // the WAL. Setting `final_position` completes the stop, and zero
+                // means that there is no position to confirm.
                 effects.final_position = Some(Lsn::ZERO);
             }
             None if self.wake_at(now).is_some_and(|at| at <= now) => self.begin_check(now, effects),
@@ -238,12 +252,14 @@ impl Tracker {
         }
     }
 
-    /// Abandons the current check, and reports the failure in the permit. The next check follows the driver's reconnect.
+    /// Abandons the current check, and reports the failure in the permit. The next check follows
+    /// the driver's reconnect.
     fn on_failure(&mut self, now: Instant, failure: Failure, effects: &mut Effects) {
         self.check = None;
         self.schedule = Schedule::default();
         effects.query = None;
-        // Another session has taken over, or the server has restarted. Setting `fenced` ends this session.
+        // Another session has taken over, or the server has restarted. Setting `fenced` ends this
+        // session.
         if StateOwner::is_fenced(&failure) {
             self.permit.fenced = Some(failure);
             return;
@@ -253,8 +269,9 @@ impl Tracker {
         self.consecutive_failures += 1;
         let since = *self.failing_since.get_or_insert(now);
         let failure = explain_state_failure(failure, &self.config.role);
-        // Operators are told that the state cannot be written only after a second failure in a row, and only if the session stores
-        // state. A server that refuses connections because it is shutting down does not count.
+        // Operators are told that the state cannot be written only after a second failure in a row,
+        // and only if the session stores state. A server that refuses connections because
+        // it is shutting down does not count.
         let is_server_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
         let is_recurring =
             self.consecutive_failures > 1 && self.permit.has_state && !is_server_stopping;

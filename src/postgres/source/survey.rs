@@ -1,7 +1,7 @@
 //! Runs the surveys of pinned tables for the poller and the WAL guard.
 //!
-//! Surveys run in background tasks, so that an open transaction on one table does not delay the others.
-//! [`Survey`](crate::postgres::source::progress::Survey) decides their steps.
+//! Surveys run in background tasks, so that an open transaction on one table does not delay the
+//! others. [`Survey`](crate::postgres::source::progress::Survey) decides their steps.
 
 // Has the queries that measure a table's unprocessed rows.
 mod measure;
@@ -28,7 +28,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Surveys {
     runner: task::SurveyRunner,
-    /// The surveys that are wanted, by table OID. A task abandons a job that is no longer in this map.
+    /// The surveys that are wanted, by table OID. A task abandons a job that is no longer in this
+    /// map.
     jobs: HashMap<u32, Arc<SurveyJob>>,
     tasks: JoinSet<()>,
 }
@@ -41,8 +42,9 @@ struct SurveyJob {
 }
 
 impl Surveys {
-    /// Creates an empty set of surveys, which notify `changed` of new outcomes. `server_run` identifies the server and its last
-    /// start, so that a survey fails after a restart or a failover.
+    /// Creates an empty set of surveys, which notify `changed` of new outcomes. `server_run`
+    /// identifies the server and its last start, so that a survey fails after a restart or a
+    /// failover.
     pub fn new(
         settings: &Settings,
         application_name: &str,
@@ -59,11 +61,12 @@ impl Surveys {
         Self { runner, jobs: HashMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so far. A survey starts over if
-    /// its table has changed, or some time after it has failed.
+    /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so
+    /// far. A survey starts over if its table has changed, or some time after it has failed.
     ///
-    /// Each [`SurveyGoal`] says whether to measure the range of rows for a backfill, or only to list the unprocessed rows of a table
-    /// that cannot be backfilled. `state` is the relay's stored state, which defines the unprocessed rows.
+    /// Each [`SurveyGoal`] says whether to measure the range of rows for a backfill, or only to
+    /// list the unprocessed rows of a table that cannot be backfilled. `state` is the relay's
+    /// stored state, which defines the unprocessed rows.
     pub fn sync(
         &mut self,
         state: &State,

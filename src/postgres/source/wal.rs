@@ -1,4 +1,5 @@
-//! Reads a replication slot as a source of changes. The backend starts a [`Wal`], its handle to the reader and the guard.
+//! Reads a replication slot as a source of changes. The backend starts a [`Wal`], its handle to the
+//! reader and the guard.
 //!
 //! ```text
 //!  reader (OS thread; owns the replication socket) ══ batches ══▶ relay
@@ -7,8 +8,8 @@
 //!     └── report ▶, ◀ permit ── guard (task; ordinary connection; drives `progress::Tracker`)
 //! ```
 //!
-//! The reader keeps sending status updates while it waits for the relay, so a broker's outage does not make the
-//! replication connection time out.
+//! The reader keeps sending status updates while it waits for the relay, so a broker's outage does
+//! not make the replication connection time out.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -65,12 +66,13 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
 
-/// How many batches may wait for the relay. The window already bounds their size, and more would only let the reader run
-/// ahead of a busy relay.
+/// How many batches may wait for the relay. The window already bounds their size, and more would
+/// only let the reader run ahead of a busy relay.
 const BATCH_CHANNEL_CAPACITY: usize = 32;
 
-/// If the reader's thread has not run for this long, for example because the process was suspended, another instance may have taken
-/// the slot. No event is then sent until the reader has found its connection still open.
+/// If the reader's thread has not run for this long, for example because the process was suspended,
+/// another instance may have taken the slot. No event is then sent until the reader has found its
+/// connection still open.
 const MAX_READER_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a closing session tries to take the lease.
@@ -84,15 +86,16 @@ pub struct Subscription {
     pub application_name: String,
     /// If this names no slot, a temporary one is created.
     pub source: PostgresConfig,
-    /// The slot at whose position a temporary slot begins. With `None`, it begins at the end of the WAL.
+    /// The slot at whose position a temporary slot begins. With `None`, it begins at the end of
+    /// the WAL.
     pub slot_to_copy: Option<String>,
-    /// The columns that must stay published, for each table that existed at the start. A missing column of a newer table is
-    /// noticed when its rows arrive.
+    /// The columns that must stay published, for each table that existed at the start. A missing
+    /// column of a newer table is noticed when its rows arrive.
     pub required_columns: HashMap<TableName, Vec<String>>,
     /// Maps each partition of a configured table to that table.
     pub partitions: HashMap<TableName, TableName>,
-    /// The names of the configured tables at the start, by OID, against which a rename is detected. It is empty if the session
-    /// stores no progress.
+    /// The names of the configured tables at the start, by OID, against which a rename is
+    /// detected. It is empty if the session stores no progress.
     pub table_names: HashMap<u32, TableName>,
     /// The descriptions of the tables at the start. The reader looks up any table that is missing.
     pub catalog: Arc<Catalog>,
@@ -100,13 +103,17 @@ pub struct Subscription {
     pub check_interval: Duration,
     /// The version of the stored state. With the legacy `V0`, no progress is stored.
     pub format: StateFormat,
-    /// Determines the slot lag beyond which waiting events are parked, so that PostgreSQL can free the WAL.
+    /// Determines the slot lag beyond which waiting events are parked, so that PostgreSQL can free
+    /// the WAL.
     pub budget: SlotBudget,
-    /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
+    /// If this is set, the session streams only up to this snapshot, and the relay then switches
+    /// to polling.
     pub drain: Option<WalSnapshot>,
-    /// How often the preceding sessions timed out waiting for the walsender, which extends this session's timeout.
+    /// How often the preceding sessions timed out waiting for the walsender, which extends this
+    /// session's timeout.
     pub timeouts: TimeoutHistory,
-    /// The pgoutput protocol version of the session's first connection. The reader may later reconnect with the other version.
+    /// The pgoutput protocol version of the session's first connection. The reader may later
+    /// reconnect with the other version.
     pub protocol: Protocol,
 }
 
@@ -116,7 +123,8 @@ impl Subscription {
         if self.format == StateFormat::V0 { None } else { self.source.slot.as_deref() }
     }
 
-    /// Opens an ordinary SQL connection. Its `application_name` has a suffix, which distinguishes it from the replication connection.
+    /// Opens an ordinary SQL connection. Its `application_name` has a suffix, which distinguishes
+    /// it from the replication connection.
     async fn connect(&self) -> Result<SqlSession, Failure> {
         connect(&self.settings, &format!("{} guard", self.application_name)).await
     }
@@ -143,15 +151,18 @@ pub struct EndedSession {
     pub received: Lsn,
     /// The end of the newest transaction with events that it read.
     pub last_event_end: Lsn,
-    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the session.
+    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the
+    /// session.
     pub unsendable: Option<Lsn>,
     /// How many consecutive sessions, up to this one, timed out waiting for the walsender.
     pub timeouts: TimeoutHistory,
-    /// Whether it was using pgoutput protocol 1, or was about to fall back to that from protocol 2, which streams large transactions.
+    /// Whether it was using pgoutput protocol 1, or was about to fall back to that from protocol
+    /// 2, which streams large transactions.
     pub has_fallen_back: bool,
 }
 
-/// The handle to a slot that is being read. The changes arrive on the channel that [`Wal::start`] returns.
+/// The handle to a slot that is being read. The changes arrive on the channel that [`Wal::start`]
+/// returns.
 #[derive(Debug)]
 pub struct Wal {
     /// The position that was requested at the start. Zero stands for the slot's own position.
@@ -160,9 +171,11 @@ pub struct Wal {
     server: Identity,
     /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
-    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close`].
+    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after
+    /// [`Wal::close`].
     tasks: JoinSet<()>,
-    /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
+    /// Asks the guard for a clean stop, and passes it the channel on which it returns the final
+    /// position.
     close_request: Option<oneshot::Sender<oneshot::Sender<Position>>>,
     /// The session's claim on the stored state, if it owns any.
     holder: Option<EpochHolder>,
@@ -173,8 +186,9 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Connects and starts streaming from `resume`, or from the slot's own position if that is later or
-    /// `resume` is from another server. A failure with SQLSTATE 55006 means that another client holds the slot.
+    /// Connects and starts streaming from `resume`, or from the slot's own position if that is
+    /// later or `resume` is from another server. A failure with SQLSTATE 55006 means that
+    /// another client holds the slot.
     pub async fn start(
         subscription: Subscription,
         resume: Option<(Identity, Position)>,
@@ -251,7 +265,8 @@ impl Wal {
         Ok((source, changes))
     }
 
-    /// Starts the guard on `session`. Until then, the reader of a session with stored state passes on no row.
+    /// Starts the guard on `session`. Until then, the reader of a session with stored state passes
+    /// on no row.
     ///
     /// `owned` is `None` if the session stores no state. Otherwise it consists of:
     ///
@@ -265,8 +280,9 @@ impl Wal {
     ) {
         self.holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
         if let Some((owner, ..)) = &owned {
-            // Share with the reader the record of receipts that could not be stored. The tag of the positions that it confirms then
-            // tells the next session that receipts were lost, and that session exempts the affected rows from the audit.
+            // Share with the reader the record of receipts that could not be stored. The tag of the
+            // positions that it confirms then tells the next session that receipts were
+            // lost, and that session exempts the affected rows from the audit.
             self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 
@@ -278,7 +294,8 @@ impl Wal {
         self.tasks.spawn(guard.run(session, closing));
     }
 
-    /// Runs a task for as long as the slot is read, and notifies it whenever more rows may have become processed.
+    /// Runs a task for as long as the slot is read, and notifies it whenever more rows may have
+    /// become processed.
     pub fn spawn_background_task<T>(&mut self, task: impl FnOnce(Arc<Notify>) -> T)
     where
         T: Future<Output = ()> + Send + 'static,
@@ -291,7 +308,8 @@ impl Wal {
         &self.server
     }
 
-    /// Tells the reader and the guard that all events up to `position` are settled. The position never moves backwards.
+    /// Tells the reader and the guard that all events up to `position` are settled. The position
+    /// never moves backwards.
     pub fn confirm(&self, position: Position) {
         self.confirmed.send_if_modified(|confirmed| {
             let has_advanced = *confirmed < position;
@@ -300,7 +318,8 @@ impl Wal {
         });
     }
 
-    /// Returns the source's status for the core, from the guard's latest permit and the reader's latest report.
+    /// Returns the source's status for the core, from the guard's latest permit and the reader's
+    /// latest report.
     pub fn health(&self) -> Health {
         let permit = Arc::clone(&self.link.permit.borrow());
         let is_server_silent =
@@ -313,11 +332,13 @@ impl Wal {
         let report = self.link.report.lock();
         Health {
             server_position: report.received.into(),
-            // `log` has the end of the WAL and the WAL budget, by which the core decides to park events. It is withheld while the
-            // publication omits a table, because the slot then stands still, and parking would free no WAL.
+            // `log` has the end of the WAL and the WAL budget, by which the core decides to park
+            // events. It is withheld while the publication omits a table, because the
+            // slot then stands still, and parking would free no WAL.
             log: if permit.coverage_gap.is_none() { *self.link.retained_wal.lock() } else { None },
             gap: permit.coverage_gap.clone(),
-            // A stall is a problem that has kept the reader blocked for a while, or else the server's silence.
+            // A stall is a problem that has kept the reader blocked for a while, or else the
+            // server's silence.
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
@@ -326,18 +347,20 @@ impl Wal {
         }
     }
 
-    /// Returns the time from which the core must stop sending, because another instance may hold the slot by then.
-    /// Returns `None` until the reader has first checked its connection.
+    /// Returns the time from which the core must stop sending, because another instance may hold
+    /// the slot by then. Returns `None` until the reader has first checked its connection.
     pub fn owned_until(&self) -> Option<Now> {
         let last_known_to_hold_slot = (*self.link.alive_at.lock())?;
         let until = last_known_to_hold_slot + MAX_READER_PAUSE;
-        // A `Now` is a point in time on both the monotonic and the wall clock. The contact deadline limits only the monotonic one.
+        // A `Now` is a point in time on both the monotonic and the wall clock. The contact deadline
+        // limits only the monotonic one.
         let instant =
             self.contact_deadline().map_or(until.instant, |deadline| deadline.min(until.instant));
         Some(Now { instant, ..until })
     }
 
-    /// Returns when the server will have been silent for so long that it may give the slot to a standby instance.
+    /// Returns when the server will have been silent for so long that it may give the slot to a
+    /// standby instance.
     fn contact_deadline(&self) -> Option<Instant> {
         let deadlines = self.link.contact.lock().deadlines(self.server.wal_sender_timeout)?;
         Some(deadlines.stop_sending_at)
@@ -356,7 +379,8 @@ impl Wal {
         }
     }
 
-    /// Has the guard store its final progress, and stops the tasks. Returns the last position to confirm, if there is one.
+    /// Has the guard store its final progress, and stops the tasks. Returns the last position to
+    /// confirm, if there is one.
     pub async fn close(&mut self) -> Option<Position> {
         let (reply_sender, final_position) = oneshot::channel();
         self.close_request.take()?.send(reply_sender).ok()?;

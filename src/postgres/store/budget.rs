@@ -1,7 +1,9 @@
-//! Computes a slot's *WAL budget* from the setting `wal_budget`, for the WAL source and the monitor.
+//! Computes a slot's *WAL budget* from the setting `wal_budget`, for the WAL source and the
+//! monitor.
 //!
-//! The budget is the lag in bytes beyond which the relay parks waiting events, so that PostgreSQL can free the WAL. Neon also drops
-//! a slot that has not advanced for too long, so there the budget limits the length of an outage as well.
+//! The budget is the lag in bytes beyond which the relay parks waiting events, so that PostgreSQL
+//! can free the WAL. Neon also drops a slot that has not advanced for too long, so there the budget
+//! limits the length of an outage as well.
 
 use std::time::Duration;
 
@@ -18,12 +20,14 @@ use crate::relay::source::RetainedLog;
 
 /// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
-/// The automatic budget is at most `max_slot_wal_keep_size`, and the WAL volume's size, divided by this number.
+/// The automatic budget is at most `max_slot_wal_keep_size`, and the WAL volume's size, divided by
+/// this number.
 const LIMIT_DIVISOR: u64 = 4;
 /// How often logical decoding writes a snapshot file on a busy server.
 const SNAPSHOT_FILE_INTERVAL: Duration = Duration::from_secs(15);
-/// An outage may use Neon's limit on snapshot files, divided by this number. The rest is a margin, because a relay
-/// that starts without its broker waits twice, to open the slot and to park, and because a restart begins the wait again.
+/// An outage may use Neon's limit on snapshot files, divided by this number. The rest is a margin,
+/// because a relay that starts without its broker waits twice, to open the slot and to park, and
+/// because a restart begins the wait again.
 const SNAPSHOT_LIMIT_DIVISOR: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,7 +39,8 @@ pub struct SlotBudget {
 
 impl SlotBudget {
     /// An *adopted* slot, which another client such as Debezium created, gets no automatic budget.
-    /// Parking advances the slot past undelivered events, which that client would miss if the user went back to it.
+    /// Parking advances the slot past undelivered events, which that client would miss if the user
+    /// went back to it.
     pub fn new(config: &Config<PostgresConfig>, is_own_slot: bool) -> Self {
         let setting = match config.source.wal_budget {
             WalBudget::Auto if !is_own_slot => WalBudget::Off,
@@ -48,7 +53,8 @@ impl SlotBudget {
         Self { setting, volume_size }
     }
 
-    /// Returns the budget, or `None` if it is disabled. `slot_limit` is `max_slot_wal_keep_size` in bytes, if that is set.
+    /// Returns the budget, or `None` if it is disabled. `slot_limit` is `max_slot_wal_keep_size` in
+    /// bytes, if that is set.
     pub fn bytes(self, slot_limit: Option<u64>) -> Option<u64> {
         let caps =
             [slot_limit, self.volume_size].into_iter().flatten().map(|limit| limit / LIMIT_DIVISOR);
@@ -59,8 +65,9 @@ impl SlotBudget {
         }
     }
 
-    /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is excessive. Returns `None` if the budget
-    /// is disabled. `probe` is a query result with the server's current end of the WAL and its `max_slot_wal_keep_size`.
+    /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is
+    /// excessive. Returns `None` if the budget is disabled. `probe` is a query result with the
+    /// server's current end of the WAL and its `max_slot_wal_keep_size`.
     pub(in crate::postgres) fn retained_wal(self, probe: WalsenderSample) -> Option<RetainedLog> {
         let budget = self.bytes(probe.slot_limit)?;
         let max_outage = probe
@@ -87,8 +94,8 @@ impl StallTimer {
     }
 }
 
-/// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more than the budget, or has not moved
-/// for longer than an outage may last.
+/// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more
+/// than the budget, or has not moved for longer than an outage may last.
 pub async fn is_exceeded(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -101,7 +108,8 @@ pub async fn is_exceeded(
 
     let is_own_slot = view.is_some_and(|view| view.stored.has_created_slot());
     let budget = SlotBudget::new(config, is_own_slot);
-    // The probe can also inspect a walsender, but only the end of the WAL and `max_slot_wal_keep_size` are needed here.
+    // The probe can also inspect a walsender, but only the end of the WAL and
+    // `max_slot_wal_keep_size` are needed here.
     let no_application_name = "";
     let no_walsender_pid = None;
     let probe = WalsenderSample::read(session, no_application_name, no_walsender_pid).await?;

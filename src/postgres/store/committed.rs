@@ -1,7 +1,9 @@
-//! Tells whether all rows that were committed before a given moment, the *cutoff*, are settled. `wait` and resends use it.
+//! Tells whether all rows that were committed before a given moment, the *cutoff*, are settled.
+//! `wait` and resends use it.
 //!
-//! An update or a rewrite gives a row a later `xmin`, so `xmin` cannot tell when it was inserted. The first check of a table therefore
-//! records its *pending* (unsettled) rows by values that do not change: the order column, or else the event ID. In case of doubt, a row counts as pending.
+//! An update or a rewrite gives a row a later `xmin`, so `xmin` cannot tell when it was inserted.
+//! The first check of a table therefore records its *pending* (unsettled) rows by values that do
+//! not change: the order column, or else the event ID. In case of doubt, a row counts as pending.
 
 use std::collections::HashMap;
 
@@ -13,8 +15,8 @@ use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows";
-/// The most event IDs that are recorded for a table without an order column. While more rows are pending, nothing is recorded, and the
-/// next check tries again.
+/// The most event IDs that are recorded for a table without an order column. While more rows are
+/// pending, nothing is recorded, and the next check tries again.
 const MAX_RECORDED_IDS: usize = 10_000;
 
 /// The rows that one relay or shard must settle to reach the cutoff.
@@ -22,7 +24,8 @@ const MAX_RECORDED_IDS: usize = 10_000;
 pub struct CommittedRows {
     /// The server's snapshot at the cutoff.
     cutoff: Progress,
-    /// An SQL condition for each table's recorded rows. The key is the table's OID and the `attnum` of its order column.
+    /// An SQL condition for each table's recorded rows. The key is the table's OID and the
+    /// `attnum` of its order column.
     recorded: HashMap<(u32, Option<i16>), String>,
 }
 
@@ -38,16 +41,18 @@ impl CommittedRows {
         state: &State,
         table: &Table,
     ) -> Result<bool, Failure> {
-        // The relay repeats a backfill if the slot afterwards streams an older row, so that each key's newest event arrives last. While
-        // that can still happen, the backfilled rows count as pending.
+        // The relay repeats a backfill if the slot afterwards streams an older row, so that each
+        // key's newest event arrives last. While that can still happen, the backfilled rows
+        // count as pending.
         if state.backfill_that_may_repeat(table.oid).is_some() {
             return Ok(true);
         }
 
         let progress = state.progress(table.oid);
         let cutoff = &self.cutoff;
-        // No query is needed if the table's progress has passed the cutoff, unless a status column defines what is processed.
-        // A `Progress` has two parts, and both must have passed it. A row is processed if the `snapshot` sees the transaction ID in
+        // No query is needed if the table's progress has passed the cutoff, unless a status column
+        // defines what is processed. A `Progress` has two parts, and both must have passed
+        // it. A row is processed if the `snapshot` sees the transaction ID in
         // its `xid` column, or if its `xmin` is below the transaction ID `horizon`.
         if state.polled_status_column(table).is_none()
             && progress.snapshot.covers(&cutoff.snapshot)
@@ -59,7 +64,8 @@ impl CommittedRows {
         let pending = state.pending_sql(table);
         let from_pending = format!("FROM {} WHERE {pending}", table.name.sql());
         let key = (table.oid, table.order_attnum());
-        // `is_recorded` and, further down, `is_later` are SQL conditions. The first check of a table has to build `is_recorded`.
+        // `is_recorded` and, further down, `is_later` are SQL conditions. The first check of a
+        // table has to build `is_recorded`.
         let Some(is_recorded) = self.recorded.get(&key) else {
             let (has_rows, condition) = match table.order_sql() {
                 Some(order) => record_by_order(session, &order, &from_pending).await?,
@@ -75,8 +81,9 @@ impl CommittedRows {
             return Ok(has_rows);
         };
 
-        // A gap or a recovery can make further rows pending, so also count any row whose `xmin` precedes the cutoff.
-        // `past_horizon_sql` tests for `xmin >= horizon`, so with the cutoff's `xmax` as the horizon, it selects the later rows.
+        // A gap or a recovery can make further rows pending, so also count any row whose `xmin`
+        // precedes the cutoff. `past_horizon_sql` tests for `xmin >= horizon`, so with the
+        // cutoff's `xmax` as the horizon, it selects the later rows.
         let is_later =
             Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.past_horizon_sql();
         let sql = table.any_row_sql(&format!("{pending} AND ({is_recorded} OR NOT {is_later})"));
@@ -84,8 +91,9 @@ impl CommittedRows {
     }
 }
 
-/// Returns whether the `FROM … WHERE` clause `from_pending` selects any row, and an SQL condition on the column `order`
-/// that includes all those rows. The condition is always `Some`, and is optional only to match [`record_by_id`].
+/// Returns whether the `FROM … WHERE` clause `from_pending` selects any row, and an SQL condition
+/// on the column `order` that includes all those rows. The condition is always `Some`, and is
+/// optional only to match [`record_by_id`].
 async fn record_by_order(
     session: &SqlSession,
     order: &str,
@@ -97,8 +105,8 @@ async fn record_by_order(
     Ok((found.is_some(), Some(format!("{order} IS NULL OR {order} <= {last}"))))
 }
 
-/// Returns whether `from_pending` selects any row, and an SQL condition for their event IDs. The condition is `None` if
-/// there are more than [`MAX_RECORDED_IDS`].
+/// Returns whether `from_pending` selects any row, and an SQL condition for their event IDs. The
+/// condition is `None` if there are more than [`MAX_RECORDED_IDS`].
 async fn record_by_id(
     session: &SqlSession,
     table: &Table,

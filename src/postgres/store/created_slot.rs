@@ -1,10 +1,12 @@
 //! Records that `init` has created a slot, in the transaction that creates it.
 //!
-//! `init` can store a relay's state only once it knows the slot's position. If it is interrupted in between, this record distinguishes the slot
-//! from another client's, which would get no automatic WAL budget and which `drop` would keep.
+//! `init` can store a relay's state only once it knows the slot's position. If it is interrupted in
+//! between, this record distinguishes the slot from another client's, which would get no automatic
+//! WAL budget and which `drop` would keep.
 //!
-//! The record is the otherwise empty state row, `<slot>/state`, with the slot's position in `created_lsn`. It applies only while the slot
-//! is still at that position, so it never claims a slot that another client has advanced or has created again.
+//! The record is the otherwise empty state row, `<slot>/state`, with the slot's position in
+//! `created_lsn`. It applies only while the slot is still at that position, so it never claims a
+//! slot that another client has advanced or has created again.
 
 use super::StateFormat;
 use crate::postgres::client::SqlSession;
@@ -12,8 +14,9 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 
-/// `$slot$` is replaced with the slot's name. A state row that holds a checkpoint (`polled`) is left alone. A concurrent
-/// `init` may have written it, and an update would make it look as if it had been restored from a dump.
+/// `$slot$` is replaced with the slot's name. A state row that holds a checkpoint (`polled`) is
+/// left alone. A concurrent `init` may have written it, and an update would make it look as if it
+/// had been restored from a dump.
 const RECORD_SQL: &str = "\
 SET LOCAL synchronous_commit = local;
 INSERT INTO pgoutbox.relay AS state (slot, system_identifier, timeline, created_lsn, home)
@@ -23,13 +26,15 @@ ON CONFLICT (slot) DO UPDATE SET created_lsn = excluded.created_lsn WHERE state.
 const IS_RECORDED_SQL: &str = "\
 SELECT EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $1 || '/state' AND created_lsn = $2::text::pg_lsn)";
 
-/// Returns the statements that record the new slot `name`, or `None` if `pgoutbox.relay` has format 0, which has no state rows.
+/// Returns the statements that record the new slot `name`, or `None` if `pgoutbox.relay` has format
+/// 0, which has no state rows.
 pub async fn record_sql(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
     let has_state_rows = StateFormat::of_table(session).await? == StateFormat::Current;
     Ok(has_state_rows.then(|| RECORD_SQL.replace("$slot$", &literal(name))))
 }
 
-/// Whether `init` has created `slot`, and nobody has advanced it since. The table `pgoutbox.relay` must exist.
+/// Whether `init` has created `slot`, and nobody has advanced it since. The table `pgoutbox.relay`
+/// must exist.
 pub async fn is_recorded(
     session: &SqlSession,
     name: &str,

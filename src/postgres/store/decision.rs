@@ -1,7 +1,7 @@
 //! Decides, for the preflight checks, whether a relay may start with its slot and its stored state.
 //!
-//! A relay never silently replaces a lost slot or trusts state that was copied from another database, because either could
-//! skip events (docs/internals/guarantees.md, 12 and 13).
+//! A relay never silently replaces a lost slot or trusts state that was copied from another
+//! database, because either could skip events (docs/internals/guarantees.md, 12 and 13).
 
 use super::state::Source;
 use super::{PendingEvents, RelayView, StoredState, UnprocessedRows};
@@ -16,7 +16,8 @@ pub enum Decision {
     Run,
     /// Another client created the slot; the relay creates state for it.
     Adopt,
-    /// The stored state says that the relay polls its tables. In WAL mode, it does so only until it has created its slot.
+    /// The stored state says that the relay polls its tables. In WAL mode, it does so only until it
+    /// has created its slot.
     RunFromTables,
     /// There is neither a slot nor state.
     NotInitialized(Failure),
@@ -24,7 +25,8 @@ pub enum Decision {
     Stop(Failure),
 }
 
-/// Decides how the relay starts. `view` is its stored state with its tables, or `None` if it has no state.
+/// Decides how the relay starts. `view` is its stored state with its tables, or `None` if it has no
+/// state.
 pub async fn decide_start(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -68,8 +70,9 @@ pub async fn decide_start(
     })
 }
 
-/// Builds the failure for state that was copied or edited. Its fix is `pgoutbox recover`, which distrusts the stored progress and sends
-/// the rows in `unprocessed`. It also offers `--accept` and `--discard-pending` where they apply. `Err` means that a query failed.
+/// Builds the failure for state that was copied or edited. Its fix is `pgoutbox recover`, which
+/// distrusts the stored progress and sends the rows in `unprocessed`. It also offers `--accept` and
+/// `--discard-pending` where they apply. `Err` means that a query failed.
 async fn untrusted_state_failure(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -100,7 +103,8 @@ async fn untrusted_state_failure(
         let mut accepted = view.clone();
         accepted.trust_stored_state(source);
         let remaining = UnprocessedRows::count(session, source, Some(&accepted)).await?;
-        // State in the current format stays trusted after `pg_upgrade`, so an upgrade can only explain an earlier release's state.
+        // State in the current format stays trusted after `pg_upgrade`, so an upgrade can only
+        // explain an earlier release's state.
         let has_earlier_format = stored.saved_state.is_none();
         let harmless_cause = if has_earlier_format && stored.has_new_system_identifier() {
             "the server was only upgraded with `pg_upgrade`"

@@ -1,10 +1,12 @@
-//! Finds out which [`Deployment`] a stored relay belongs to: whether it is configured or a trial, and which sinks it has.
+//! Finds out which [`Deployment`] a stored relay belongs to: whether it is configured or a trial,
+//! and which sinks it has.
 //!
 //! A printing trial must never advance the position of a
 //! relay that delivers to a broker, because the broker would miss those events.
 //!
-//! `run --url` decides before it starts whether it may use a stored position, but a production relay of the same name can
-//! be set up later. So every session checks again, while it holds the lock on the relay's row in `pgoutbox.relay`.
+//! `run --url` decides before it starts whether it may use a stored position, but a production
+//! relay of the same name can be set up later. So every session checks again, while it holds the
+//! lock on the relay's row in `pgoutbox.relay`.
 
 use tracing::warn;
 
@@ -18,14 +20,15 @@ use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
 impl StoredState {
-    /// Returns the recorded deployment. If an earlier release wrote the state, there is none, and it is inferred from the sink names
-    /// in the newest receipts.
+    /// Returns the recorded deployment. If an earlier release wrote the state, there is none, and
+    /// it is inferred from the sink names in the newest receipts.
     pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
         }
-        // The receipts reveal the deployment only if they are readable, and the relay still writes them. With `receipts: off`, even the
-        // newest ones would be those of an earlier deployment.
+        // The receipts reveal the deployment only if they are readable, and the relay still writes
+        // them. With `receipts: off`, even the newest ones would be those of an earlier
+        // deployment.
         let writes_receipts =
             self.current_state().is_some_and(|state| state.registry.receipts.is_some());
         let access = ReceiptAccess::read(session, /* role */ None).await?;
@@ -44,7 +47,8 @@ impl StoredState {
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
 
-    /// Returns the deployment that the state records, or `None` if an earlier release wrote the state last.
+    /// Returns the deployment that the state records, or `None` if an earlier release wrote the
+    /// state last.
     pub fn recorded_deployment(&self) -> Option<&Deployment> {
         self.saved_state.as_ref()?.registry.deployment.as_ref()
     }
@@ -90,7 +94,8 @@ pub async fn record_takeover(
         );
     }
     if own.kind == DeploymentKind::Trial {
-        // Keep the stored kind of deployment. If a trial marked another relay as a trial, `drop --trial` would remove that relay.
+        // Keep the stored kind of deployment. If a trial marked another relay as a trial, `drop
+        // --trial` would remove that relay.
         own = own.after_takeover_from(&stored.deployment(session).await?);
     }
     state.registry_mut().deployment = Some(own);
@@ -105,8 +110,8 @@ pub async fn replaces_printing_trial(
 ) -> Result<bool, Failure> {
     // The positions of a state that was restored from a dump mean nothing in this database.
     let is_from_dump = !stored.is_trusted;
-    // `current_state` is `None` if an earlier release has run since the state was written. Such a release does not update this state, so
-    // the deployment recorded in it may be out of date.
+    // `current_state` is `None` if an earlier release has run since the state was written. Such a
+    // release does not update this state, so the deployment recorded in it may be out of date.
     let is_outdated_by_rollback = stored.current_state().is_none();
     if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
         return Ok(false);
@@ -119,7 +124,8 @@ pub async fn replaces_printing_trial(
 pub enum TrialPosition {
     /// It continues there, so it sends every event that was committed after the trial stopped.
     Keep,
-    /// It removes the tables from the stored state, so that `init` treats them as new, and can send their existing rows.
+    /// It removes the tables from the stored state, so that `init` treats them as new, and can send
+    /// their existing rows.
     Forget,
 }
 
@@ -162,7 +168,8 @@ pub async fn rows_passed_by_trial(
     source: &PostgresConfig,
     RelayView { state, catalog, .. }: &RelayView,
 ) -> Option<SkipNotice> {
-    // The trial has passed the rows that its state counts as processed. Describe those of each table by their SQL condition.
+    // The trial has passed the rows that its state counts as processed. Describe those of each
+    // table by their SQL condition.
     let tables = catalog.tables.values();
     let rows: Vec<_> =
         tables.map(|it| SkippedRows::existing(it, state.processed_sql(it).as_str())).collect();
@@ -194,8 +201,9 @@ impl NamedRelay {
         let has_name = |relay: &StoredState| relay.row.slot == name || relay.set_name() == name;
         let Some(stored) = relays.into_iter().find(has_name) else { return Ok(Self::Absent) };
         let mut deployment = stored.deployment(session).await?;
-        // Receipts can mislead: a relay of an earlier release may have replaced a printing trial without delivering an event yet, so
-        // that the newest receipts are still the trial's. An inferred trial is therefore not believed while the relay is running.
+        // Receipts can mislead: a relay of an earlier release may have replaced a printing trial
+        // without delivering an event yet, so that the newest receipts are still the
+        // trial's. An inferred trial is therefore not believed while the relay is running.
         let is_guess = stored.recorded_deployment().is_none();
         if is_guess && deployment.is_printing_trial() && stored.is_running(session).await? {
             deployment = Deployment::unknown();

@@ -1,8 +1,10 @@
-//! Finds out when the writes to `pgoutbox.parked` would survive a failover, so that no confirmed event can be lost.
+//! Finds out when the writes to `pgoutbox.parked` would survive a failover, so that no confirmed
+//! event can be lost.
 //!
-//! The server streams only durable WAL, so a write's barrier is met once the replication stream has passed it. With a backlog, however, the
-//! stream reaches the barrier only at the backlog's end, and the slot would stand still until then.
-//! So the store's [worker](super::worker) also asks the server between its jobs.
+//! The server streams only durable WAL, so a write's barrier is met once the replication stream has
+//! passed it. With a backlog, however, the stream reaches the barrier only at the backlog's end,
+//! and the slot would stand still until then. So the store's [worker](super::worker) also asks the
+//! server between its jobs.
 
 use std::time::Duration;
 
@@ -15,15 +17,18 @@ use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// The time between two checks. It grows while the durable position stands still, for example because a standby is down.
+/// The time between two checks. It grows while the durable position stands still, for example
+/// because a standby is down.
 const CHECK_INTERVAL: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), longest: Duration::from_secs(2) };
 
-/// Selects the lowest position that the standbys in `synchronized_standby_slots` have flushed, and no row if one of them has no
-/// usable physical slot. If none is listed, it selects the end of the WAL, because every write of parked events has already
-/// waited for this server's disk. The caller adds a test to the final `HAVING` clause that the server has not restarted or failed over.
+/// Selects the lowest position that the standbys in `synchronized_standby_slots` have flushed, and
+/// no row if one of them has no usable physical slot. If none is listed, it selects the end of the
+/// WAL, because every write of parked events has already waited for this server's disk. The caller
+/// adds a test to the final `HAVING` clause that the server has not restarted or failed over.
 ///
-/// Before PostgreSQL 17, the extension `pg_failover_slots` has the equivalent of `synchronized_standby_slots`.
+/// Before PostgreSQL 17, the extension `pg_failover_slots` has the equivalent of
+/// `synchronized_standby_slots`.
 const DURABLE_POSITION: &str = r#"
 SELECT coalesce(min(slot.restart_lsn), pg_current_wal_insert_lsn())::text
 FROM regexp_split_to_table(
@@ -36,9 +41,9 @@ LEFT JOIN pg_replication_slots AS slot
 WHERE listed.name <> ''
 HAVING count(*) = count(slot.restart_lsn)"#;
 
-/// Returns the position up to which the relay's writes are durable. Returns `None` if that is unknown, or if the
-/// server has restarted or failed over since the writes were made. `server_run` identifies the server that took the writes, and
-/// when that server was started.
+/// Returns the position up to which the relay's writes are durable. Returns `None` if that is
+/// unknown, or if the server has restarted or failed over since the writes were made. `server_run`
+/// identifies the server that took the writes, and when that server was started.
 pub(super) async fn durable_position(
     session: &SqlSession,
     server_run: &ServerRun,
@@ -80,7 +85,8 @@ impl DurabilityChecks {
         (self.barrier > self.durable).then_some(self.next_check)
     }
 
-    /// Records the result of [`durable_position`] and schedules the next check. Returns the position if it has advanced.
+    /// Records the result of [`durable_position`] and schedules the next check. Returns the
+    /// position if it has advanced.
     pub(super) fn on_checked(&mut self, found: Option<Position>) -> Option<Position> {
         let advanced = found.filter(|position| *position > self.durable);
         if let Some(position) = advanced {

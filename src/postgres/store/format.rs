@@ -1,4 +1,5 @@
-//! Detects the format version of a relay's stored state, and rejects one that is too new (docs/upgrading.md).
+//! Detects the format version of a relay's stored state, and rejects one that is too new
+//! (docs/upgrading.md).
 //!
 //! | Format | Content of `pgoutbox.relay` |
 //! |---|---|
@@ -6,8 +7,9 @@
 //! | 1 | Further columns in that row, with the relay's progress |
 //! | 2 | The same columns, and a second row, `<slot>/state`, with the progress of each table as JSON |
 //!
-//! The relay's role usually has no DDL privileges, so a new binary must run on every older format until an administrator
-//! runs `init`. The version belongs to the relay's row: relays that share a database are upgraded independently.
+//! The relay's role usually has no DDL privileges, so a new binary must run on every older format
+//! until an administrator runs `init`. The version belongs to the relay's row: relays that share a
+//! database are upgraded independently.
 
 use serde::Deserialize;
 
@@ -26,14 +28,18 @@ pub const CREATE_TABLES_SQL: &str = concat!(
     include_str!("../../../migrations/0010_format.sql")
 );
 
-/// Adds the version column, `format`, and `probe_epoch`, which helps to detect a downgrade. Formats 1 and 2 work without them.
+/// Adds the version column, `format`, and `probe_epoch`, which helps to detect a downgrade. Formats
+/// 1 and 2 work without them.
 pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.sql");
 
-/// Selects a [`VersionedRow`] for each row of the relay `$1`. Rows are converted to JSON, because older formats lack some columns.
+/// Selects a [`VersionedRow`] for each row of the relay `$1`. Rows are converted to JSON, because
+/// older formats lack some columns.
 ///
-/// - `format`: the relay row has its version in the column `format`, and the state row in the JSON of the column `polled`.
-/// - `awaits_grants`: the relay has not run since the tables were migrated, and may not insert into `pgoutbox.parked`. A run
-///   would have raised its `epoch` above 0, or stored progress in `published_to`.
+/// - `format`: the relay row has its version in the column `format`, and the state row in the JSON
+///   of the column `polled`.
+/// - `awaits_grants`: the relay has not run since the tables were migrated, and may not insert into
+///   `pgoutbox.parked`. A run would have raised its `epoch` above 0, or stored progress in
+///   `published_to`.
 const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,
@@ -44,9 +50,11 @@ WHERE slot IN ($1, $1 || '/state')";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StateFormat {
-    /// Records only that the slot existed. The relay streams without checkpoints, parking or retention.
+    /// Records only that the slot existed. The relay streams without checkpoints, parking or
+    /// retention.
     V0,
-    /// All features work. The state has format 2, or format 1, which is converted without DDL, or does not exist yet.
+    /// All features work. The state has format 2, or format 1, which is converted without DDL, or
+    /// does not exist yet.
     #[default]
     Current,
 }
@@ -54,13 +62,14 @@ pub enum StateFormat {
 #[derive(Deserialize)]
 struct VersionedRow {
     format: u32,
-    /// Whether the shared tables were migrated for another relay, but `init` has not yet granted this relay's role access to them.
-    /// Until it does, this relay runs as with format 0.
+    /// Whether the shared tables were migrated for another relay, but `init` has not yet granted
+    /// this relay's role access to them. Until it does, this relay runs as with format 0.
     awaits_grants: bool,
 }
 
 impl StateFormat {
-    /// Reads the format of the relay with this `slot`. Fails if it is newer than this binary supports.
+    /// Reads the format of the relay with this `slot`. Fails if it is newer than this binary
+    /// supports.
     pub async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         let awaits_grants =
             read_row_versions(session, slot).await?.iter().any(|it| it.awaits_grants);
@@ -69,8 +78,9 @@ impl StateFormat {
 
     /// Returns the format that the columns of `pgoutbox.relay` allow.
     pub async fn of_table(session: &SqlSession) -> Result<Self, Failure> {
-        // `TABLES` pairs the name of each state table with a list of columns. For `relay`, these are the columns that came after format 0,
-        // so the table has that format if it lacks all of them.
+        // `TABLES` pairs the name of each state table with a list of columns. For `relay`, these
+        // are the columns that came after format 0, so the table has that format if it
+        // lacks all of them.
         let [(relay_table, added_columns), _parked_table] = TABLES;
         Ok(match table_state(session, relay_table, added_columns).await? {
             TableState::LacksColumns(columns) if columns.len() == added_columns.len() => Self::V0,
@@ -91,7 +101,8 @@ impl StateFormat {
         Ok(table_state(session, "relay", &["format", "probe_epoch"]).await? == TableState::Ready)
     }
 
-    /// Returns a failure that lists what is disabled under [`StateFormat::V0`], with the command that enables it.
+    /// Returns a failure that lists what is disabled under [`StateFormat::V0`], with the command
+    /// that enables it.
     pub fn migration_needed() -> Failure {
         Failure::fixable(
             "table `pgoutbox.relay` has state format 0: parking, dead letters, polling, status columns, retention, \
@@ -101,14 +112,16 @@ impl StateFormat {
     }
 }
 
-/// Reads the versions of the relay's rows, and fails if one is too new. A missing or unreadable table has no rows.
+/// Reads the versions of the relay's rows, and fails if one is too new. A missing or unreadable
+/// table has no rows.
 async fn read_row_versions(session: &SqlSession, slot: &str) -> Result<Vec<VersionedRow>, Failure> {
     if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
         return Ok(Vec::new());
     }
     let rows: Vec<VersionedRow> =
         match session.read("reading the state format", ROW_VERSIONS_SQL, &[&slot]).await {
-            // The caller cannot use the state either, and reports the missing privilege with its fix.
+            // The caller cannot use the state either, and reports the missing privilege with its
+            // fix.
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Vec::new(),
             rows => rows?,
         };

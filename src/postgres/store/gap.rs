@@ -1,4 +1,5 @@
-//! Defines how `status`, `check` and alerts report a gap: unprocessed rows that the relay's source will not deliver.
+//! Defines how `status`, `check` and alerts report a gap: unprocessed rows that the relay's source
+//! will not deliver.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,8 @@
-//! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is pinned, and the fix.
+//! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is
+//! pinned, and the fix.
 //!
-//! A slot that was recently replaced is reported as a gap too, because events that only the slot had are lost.
+//! A slot that was recently replaced is reported as a gap too, because events that only the slot
+//! had are lost.
 
 use std::time::Duration;
 
@@ -29,8 +31,8 @@ impl State {
             || self.registry.tables.values().any(|entry| entry.pin.is_some())
     }
 
-    /// Returns a gap for a recently replaced slot, and one for each pinned table that may have rows left to send.
-    /// `role` is the relay's database role, which the fixes name.
+    /// Returns a gap for a recently replaced slot, and one for each pinned table that may have rows
+    /// left to send. `role` is the relay's database role, which the fixes name.
     pub async fn gaps(
         &self,
         session: &SqlSession,
@@ -42,7 +44,8 @@ impl State {
         let mut gaps = Vec::from_iter(self.replaced_slot_gap());
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
-            // `pending_sql` selects the rows that are still to be sent. `rows` is `None` if they were not counted.
+            // `pending_sql` selects the rows that are still to be sent. `rows` is `None` if they
+            // were not counted.
             let rows = if began.elapsed() < COUNT_TIME_BUDGET {
                 count_rows(session, table, self.pending_sql(table).as_str(), Some(MAX_COUNTED_ROWS))
                     .await
@@ -61,7 +64,8 @@ impl State {
         gaps
     }
 
-    /// Returns the fix for unprocessed rows in a replaced table whose successor no longer waits for them.
+    /// Returns the fix for unprocessed rows in a replaced table whose successor no longer waits for
+    /// them.
     pub fn superseded_table_fix(table: &Table) -> String {
         format!(
             "list `{}` in `source.postgres.tables`, which sends its rows after newer events of their keys, \
@@ -70,7 +74,8 @@ impl State {
         )
     }
 
-    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within `REPLACED_SLOT_REPORT_SECONDS`.
+    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced
+    /// within `REPLACED_SLOT_REPORT_SECONDS`.
     pub fn replaced_slot_gap(&self) -> Option<TableGap> {
         let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
             Timestamp::now().seconds_since(*detected_at) < REPLACED_SLOT_REPORT_SECONDS
@@ -106,14 +111,16 @@ impl State {
             pin.error.clone().map(|(error, fix)| ReportedFailure::new(error, Some(fix)));
         let (mut reason, failure) = match self.plan_for(source, catalog, table) {
             TablePlan::Current | TablePlan::Poll | TablePlan::Survey | TablePlan::Backfill(_) => {
-                // A polling relay plans to read even an unreadable table. The cause explains more than the error of that read.
+                // A polling relay plans to read even an unreadable table. The cause explains more
+                // than the error of that read.
                 let unreadable = BackfillObstacle::of_unreadable(table).map(explain);
                 (pin.reason.clone(), unreadable.or(read_error))
             }
             TablePlan::Hold(obstacle) | TablePlan::StreamWithGap(obstacle) => {
                 (pin.reason.clone(), Some(explain(obstacle)))
             }
-            // The error comes first, because a successful comparison may remove the pin without a backfill.
+            // The error comes first, because a successful comparison may remove the pin without a
+            // backfill.
             TablePlan::Watch(obstacle) => {
                 (pin.reason.clone(), read_error.or_else(|| Some(explain(obstacle))))
             }

@@ -1,10 +1,13 @@
-//! Converts the state that an earlier release stored in format 0 or 1 into the current [`State`], without I/O.
+//! Converts the state that an earlier release stored in format 0 or 1 into the current [`State`],
+//! without I/O.
 //!
-//! Those formats have one row per relay in `pgoutbox.relay`, and one snapshot for all tables: an outbox row is processed
-//! if that snapshot sees it. Every table for which the old state leaves a doubt is pinned, so that no row is skipped.
+//! Those formats have one row per relay in `pgoutbox.relay`, and one snapshot for all tables: an
+//! outbox row is processed if that snapshot sees it. Every table for which the old state leaves a
+//! doubt is pinned, so that no row is skipped.
 //!
-//! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has changed, the slot may have
-//!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if rows may have been omitted.
+//! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has
+//!   changed, the slot may have omitted rows. Format 1 stored it as `<table OID>/<publication
+//!   OID>/…`, with a final `?` if rows may have been omitted.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +20,12 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::lsn::Lsn;
 
-/// A running format 1 relay keeps [`RelayRow::slot_limit`] at least this far ahead of the slot's position. A clean stop
-/// sets the limit to the exact position.
+/// A running format 1 relay keeps [`RelayRow::slot_limit`] at least this far ahead of the slot's
+/// position. A clean stop sets the limit to the exact position.
 const MIN_SLOT_LIMIT_LEAD_BYTES: u64 = 512 << 10;
 
-/// The row of `pgoutbox.relay` that is named after a relay's slot. Format 0 has only the first five columns.
+/// The row of `pgoutbox.relay` that is named after a relay's slot. Format 0 has only the first five
+/// columns.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct RelayRow {
@@ -30,7 +34,8 @@ pub struct RelayRow {
     pub timeline: u32,
     /// The position at which the slot started.
     pub created_lsn: Lsn,
-    /// When the relay created its slot, or `None` if it adopted a slot that another client created.
+    /// When the relay created its slot, or `None` if it adopted a slot that another client
+    /// created.
     pub created_at: Option<String>,
     /// A fencing token, which is incremented by whoever takes ownership of the relay.
     pub epoch: i64,
@@ -46,9 +51,11 @@ pub struct RelayRow {
     /// The state of polling, or `None` if the relay streams.
     #[serde(deserialize_with = "json_text")]
     polled: Option<LegacyPollingState>,
-    /// The position up to which a format 1 relay may have confirmed. A slot beyond it was moved by another client.
+    /// The position up to which a format 1 relay may have confirmed. A slot beyond it was moved by
+    /// another client.
     slot_limit: Option<Lsn>,
-    /// The `xmin` of this row. It and the following fields are not columns, but are added by the query.
+    /// The `xmin` of this row. It and the following fields are not columns, but are added by the
+    /// query.
     row_version: u32,
     /// The slot's `confirmed_flush_lsn`, or `None` if there is no slot.
     confirmed: Option<Lsn>,
@@ -60,7 +67,8 @@ pub struct RelayRow {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct LegacyPollingState {
-    /// The last position of polling. Polled events have no real LSN, so the relay assigned them increasing positions itself.
+    /// The last position of polling. Polled events have no real LSN, so the relay assigned them
+    /// increasing positions itself.
     lsn: Lsn,
     /// The round that was in progress, if any.
     round: Option<PolledRound>,
@@ -95,7 +103,8 @@ struct LegacyBackfill {
 }
 
 impl RelayRow {
-    /// Builds the state for the tables of `catalog`. `config` is the relay's configuration, if it is known.
+    /// Builds the state for the tables of `catalog`. `config` is the relay's configuration, if it
+    /// is known.
     pub(super) fn import(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
         let mut state = State { checkpoint: self.checkpoint(), ..State::default() };
         let registry = state.registry_mut();
@@ -120,8 +129,9 @@ impl RelayRow {
         state
     }
 
-    /// Whether `slot_limit` is far ahead of the slot, as it is after a crash. A recreated slot is recognized only by being beyond
-    /// that limit, so it could then go unnoticed. The result is meaningful only while no format 1 relay is running.
+    /// Whether `slot_limit` is far ahead of the slot, as it is after a crash. A recreated slot is
+    /// recognized only by being beyond that limit, so it could then go unnoticed. The result is
+    /// meaningful only while no format 1 relay is running.
     pub(super) fn may_hide_recreated_slot(&self) -> bool {
         let positions = self.slot_limit.zip(self.confirmed);
         self.polled.is_none()
@@ -152,13 +162,15 @@ impl RelayRow {
         self.polled.is_some()
     }
 
-    /// Converts the part of the state that all tables share: the source, its position and the progress.
+    /// Converts the part of the state that all tables share: the source, its position and the
+    /// progress.
     fn checkpoint(&self) -> Checkpoint {
         let committed_before = self.published_at.clone();
         let progress = self.progress(self.published_to.clone().unwrap_or_default());
         let Some(polled) = &self.polled else {
             let confirmed = self.confirmed.unwrap_or_default();
-            // The relay cannot have confirmed more than `slot_limit`. Capping the position reveals a slot that another client has moved.
+            // The relay cannot have confirmed more than `slot_limit`. Capping the position reveals
+            // a slot that another client has moved.
             let position = self.slot_limit.map_or(confirmed, |limit| limit.min(confirmed));
             return Checkpoint {
                 position,
@@ -171,7 +183,8 @@ impl RelayRow {
             source: Source::Tables,
             position: polled.lsn,
             owns_slot: polled.slot.is_some(),
-            // The relay may replace its slot if the server cannot decode the WAL before this position.
+            // The relay may replace its slot if the server cannot decode the WAL before this
+            // position.
             replace_before: polled.lsn,
             progress,
             at: committed_before,
@@ -179,8 +192,9 @@ impl RelayRow {
         }
     }
 
-    /// Converts a stored snapshot to a [`Progress`]. Polling did not read rows with a NULL `xid`, so for a polling relay, the horizon
-    /// is lowered to where polling began. Such rows would otherwise count as processed because of their `xmin`.
+    /// Converts a stored snapshot to a [`Progress`]. Polling did not read rows with a NULL `xid`,
+    /// so for a polling relay, the horizon is lowered to where polling began. Such rows would
+    /// otherwise count as processed because of their `xmin`.
     fn progress(&self, snapshot: PgSnapshot) -> Progress {
         let progress = Progress::from_snapshot(snapshot);
         let Some(polled) = &self.polled else { return progress };
@@ -193,27 +207,32 @@ impl RelayRow {
 
     /// Returns a snapshot that sees all transactions up to the one that last wrote this row.
     fn snapshot_at_last_write(&self) -> PgSnapshot {
-        // `widen_xid` extends the row's 32-bit `xmin` to 64 bits. Adding 1 makes the snapshot see that transaction too.
+        // `widen_xid` extends the row's 32-bit `xmin` to 64 bits. Adding 1 makes the snapshot see
+        // that transaction too.
         PgSnapshot::before(self.now.widen_xid(self.row_version) + 1)
     }
 
-    /// Builds a table's entry for a streaming relay, and pins it unless the publication has covered it without interruption.
-    /// Returns `None` if the relay is known not to have streamed the table.
+    /// Builds a table's entry for a streaming relay, and pins it unless the publication has covered
+    /// it without interruption. Returns `None` if the relay is known not to have streamed the
+    /// table.
     fn streamed_entry(&self, table: &Table) -> Option<TableEntry> {
         let mut entry = TableEntry::new(table, self.checkpoint().progress, /* pin */ None);
 
-        // The publication must have covered the table since the stored snapshot. If there is none, use the relay's last write
-        // instead, because the relay may have ignored the streamed rows of a table that was added to the publication later.
+        // The publication must have covered the table since the stored snapshot. If there is none,
+        // use the relay's last write instead, because the relay may have ignored the
+        // streamed rows of a table that was added to the publication later.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
-        // These transactions wrote the catalog rows that publish the table, so they have committed. If even the current snapshot does not
-        // see one of them, its ID only looks new because of a wraparound, and it counts as old.
+        // These transactions wrote the catalog rows that publish the table, so they have committed.
+        // If even the current snapshot does not see one of them, its ID only looks new
+        // because of a wraparound, and it counts as old.
         let mut coverage_xids = table.coverage_xids.iter().map(|xid| self.now.widen_xid(*xid));
         let coverage_predates_snapshot =
             coverage_xids.all(|xid| snapshot.sees(xid) || !self.now.sees(xid));
         let mut was_always_covered = coverage_predates_snapshot;
 
         if let Some(fingerprints) = &self.published_of {
-            // A renamed table keeps its old name in the entry, because its events are parked under that name.
+            // A renamed table keeps its old name in the entry, because its events are parked under
+            // that name.
             let (stored_name, _) = self.streamed_tables().find(|(_, oid)| *oid == table.oid)?;
             if let Some((schema, old_name)) = stored_name.split_once('.')
                 && stored_name != table.name.to_string()
@@ -227,8 +246,9 @@ impl RelayRow {
             let is_doubtful = members.any(|(name, _)| {
                 fingerprints.get(name).is_some_and(|fingerprint| fingerprint.ends_with('?'))
             });
-            // A current fingerprint can have a suffix after `#`, which format 1 did not store. The prefix is compared with the stored
-            // value. A suffix cannot be compared, so it counts as unchanged only if the catalog rows predate the snapshot.
+            // A current fingerprint can have a suffix after `#`, which format 1 did not store. The
+            // prefix is compared with the stored value. A suffix cannot be compared, so
+            // it counts as unchanged only if the catalog rows predate the snapshot.
             let (prefix, suffix) = match table.fingerprint.as_deref() {
                 Some(fingerprint) => fingerprint.split_once('#').unwrap_or((fingerprint, "")),
                 None => ("", ""),
@@ -244,8 +264,8 @@ impl RelayRow {
         Some(entry)
     }
 
-    /// Builds a table's entry for a polling relay, and pins it if a read was unfinished. Returns `None` if the relay did
-    /// not poll the table.
+    /// Builds a table's entry for a polling relay, and pins it if a read was unfinished. Returns
+    /// `None` if the relay did not poll the table.
     fn polled_entry(
         &self,
         polled: &LegacyPollingState,
@@ -257,8 +277,9 @@ impl RelayRow {
             return None;
         }
 
-        // If the table was polled by its status column, that column defines the processed rows, and the entry needs no snapshot.
-        // The backfill of a relay in WAL mode did not use status columns.
+        // If the table was polled by its status column, that column defines the processed rows, and
+        // the entry needs no snapshot. The backfill of a relay in WAL mode did not use
+        // status columns.
         let may_use_status_column =
             config.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table);
         if may_use_status_column && let Ok(Some(status_column)) = table.polling_status_column() {
@@ -270,13 +291,16 @@ impl RelayRow {
 
         let table_snapshot = polled.held.get(&name);
         let snapshot = table_snapshot.or(self.published_to.as_ref()).cloned().unwrap_or_default();
-        // The table's backfill is unfinished if the table is still at the snapshot from which the backfill started.
+        // The table's backfill is unfinished if the table is still at the snapshot from which the
+        // backfill started.
         let backfill = polled.once.as_ref().filter(|backfill| backfill.from == snapshot);
-        // A selection limits the backfill to the rows that meet its condition. The condition applies only to the rows that
-        // the snapshot `scope` sees, so all later rows are sent.
+        // A selection limits the backfill to the rows that meet its condition. The condition
+        // applies only to the rows that the snapshot `scope` sees, so all later rows are
+        // sent.
         let requested_rows =
             backfill.and_then(|backfill| backfill.only.get(&name)).map(|condition| {
-                // The condition must not exclude rows that were written after the format 1 relay stopped.
+                // The condition must not exclude rows that were written after the format 1 relay
+                // stopped.
                 let scope = polled
                     .round
                     .as_ref()
@@ -284,7 +308,8 @@ impl RelayRow {
                 Selection::new(table, condition.clone(), Some(Progress::from_snapshot(scope)))
             });
         let unread_rows = match &polled.round {
-            // The round's cursor does not apply to a table that is behind the others, and so has a snapshot of its own.
+            // The round's cursor does not apply to a table that is behind the others, and so has a
+            // snapshot of its own.
             Some(round) if table_snapshot.is_none() => round.unread_rows(table),
             _ => None,
         };
@@ -301,9 +326,9 @@ impl RelayRow {
 }
 
 impl PolledRound {
-    /// Selects the rows of `table` that the round has not settled. The round read the tables in the order of their names, and
-    /// missed rows with a NULL order value or `xid`. Returns `None` if the round had not reached the table, or if the table has no
-    /// order column.
+    /// Selects the rows of `table` that the round has not settled. The round read the tables in the
+    /// order of their names, and missed rows with a NULL order value or `xid`. Returns `None`
+    /// if the round had not reached the table, or if the table has no order column.
     fn unread_rows(&self, table: &Table) -> Option<Selection> {
         let name = table.name.sql();
         let order = table.order_sql()?;

@@ -1,14 +1,16 @@
-//! Lists the relays' slots that have no reader but still retain WAL, so that `pgoutbox check` can report them.
+//! Lists the relays' slots that have no reader but still retain WAL, so that `pgoutbox check` can
+//! report them.
 
 use serde::Deserialize;
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Selects an [`InactiveSlot`] for each relay other than `$1`. Invalidated slots retain no WAL, and are omitted.
+/// Selects an [`InactiveSlot`] for each relay other than `$1`. Invalidated slots retain no WAL, and
+/// are omitted.
 ///
-/// `inactive_since` exists from PostgreSQL 17 on. A relay updates its row in `pgoutbox.relay` when it stops, so on older
-/// servers `updated_at` is nearly as good.
+/// `inactive_since` exists from PostgreSQL 17 on. A relay updates its row in `pgoutbox.relay` when
+/// it stops, so on older servers `updated_at` is nearly as good.
 const INACTIVE_SLOTS_SQL: &str = "\
 SELECT slot.slot_name AS slot,
        (pg_current_wal_lsn() - slot.restart_lsn)::bigint AS kept,
@@ -29,12 +31,14 @@ pub struct InactiveSlot {
     pub kept: u64,
     /// When the slot became inactive, as PostgreSQL prints it.
     pub since: String,
-    /// Whether the connected database role may delete from `pgoutbox.relay`, which dropping the relay requires.
+    /// Whether the connected database role may delete from `pgoutbox.relay`, which dropping the
+    /// relay requires.
     pub may_drop: bool,
 }
 
 impl InactiveSlot {
-    /// Lists the inactive slots of this database other than `excluded_slot`. The one that retains the most WAL is first.
+    /// Lists the inactive slots of this database other than `excluded_slot`. The one that retains
+    /// the most WAL is first.
     pub async fn all_except(
         session: &SqlSession,
         excluded_slot: Option<&String>,

@@ -1,8 +1,9 @@
-//! Stores the list of incomplete keys: those whose resend stopped before their newest event, so that consumers may have
-//! received an old event last. Resends edit the list, and `resend --incomplete` repairs the keys in it.
+//! Stores the list of incomplete keys: those whose resend stopped before their newest event, so
+//! that consumers may have received an old event last. Resends edit the list, and `resend
+//! --incomplete` repairs the keys in it.
 //!
-//! All shards share the list. It is stored as JSON in the [extra row](super::extra_row) `<slot>/keys/state`, which
-//! earlier releases ignore.
+//! All shards share the list. It is stored as JSON in the [extra row](super::extra_row)
+//! `<slot>/keys/state`, which earlier releases ignore.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use crate::routing::{Destination, ResendRedirect};
 
 const ERROR_CONTEXT: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
-/// Once the list has this many entries, a further key is recorded by an entry that stands for its whole table.
+/// Once the list has this many entries, a further key is recorded by an entry that stands for its
+/// whole table.
 pub const MAX_ENTRIES: usize = 1000;
 
 /// One incomplete key at one destination, or a table in which any key may be incomplete.
@@ -54,10 +56,11 @@ pub struct IncompleteKey {
 pub struct MissingEvents {
     /// The destination's name, or `None` if it is unknown.
     pub destination: Option<String>,
-    /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a whole table.
+    /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a
+    /// whole table.
     pub event: String,
-    /// How far a repair must resend the key, as a value of the sort key by which a resend orders the key's rows. A higher value
-    /// stands for a newer event, and 0 means unknown.
+    /// How far a repair must resend the key, as a value of the sort key by which a resend orders
+    /// the key's rows. A higher value stands for a newer event, and 0 means unknown.
     pub place: i64,
     pub cause: IncompleteCause,
 }
@@ -120,18 +123,21 @@ impl IncompleteCause {
 }
 
 impl IncompleteEntry {
-    /// Formats the key as `resend --key` takes it. Returns `None` if the entry stands for a whole table.
+    /// Formats the key as `resend --key` takes it. Returns `None` if the entry stands for a whole
+    /// table.
     pub fn key_name(&self) -> Option<String> {
         let parts = self.key.as_ref()?.parts.iter().map(|it| it.as_deref().unwrap_or_default());
         Some(Vec::from_iter(parts).join("/"))
     }
 
-    /// Whether the entry concerns a former destination. No resend can repair that, so an operator must dismiss it.
+    /// Whether the entry concerns a former destination. No resend can repair that, so an operator
+    /// must dismiss it.
     pub fn is_rerouted(&self) -> bool {
         self.missing.cause == IncompleteCause::Rerouted
     }
 
-    /// Describes the entry in one line that is safe to print. The key is truncated to 100 characters.
+    /// Describes the entry in one line that is safe to print. The key is truncated to 100
+    /// characters.
     pub fn describe(&self) -> String {
         let key = self.key_name().map_or("any key".to_owned(), |it| {
             format!("key `{}`", truncate_with_ellipsis(&it, 100))
@@ -150,8 +156,9 @@ impl IncompleteEntry {
         .into_owned()
     }
 
-    /// Whether both entries concern the same key and destination. Each shard has its own entry for a whole table.
-    /// Tables are compared by OID, because one may have been renamed since its entry was stored.
+    /// Whether both entries concern the same key and destination. Each shard has its own entry for
+    /// a whole table. Tables are compared by OID, because one may have been renamed since its
+    /// entry was stored.
     fn has_same_key_and_destination(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
@@ -173,8 +180,9 @@ impl IncompleteEdit {
             Self::Add(entry) => {
                 let is_full = list.len() >= MAX_ENTRIES && entry.key.is_some();
                 match list.iter_mut().find(|it| it.has_same_key_and_destination(entry)) {
-                    // The listed entry names a newer missing event than this resend has found, perhaps because its row has since been
-                    // deleted. That event is still missing, so keep the entry and update only its time.
+                    // The listed entry names a newer missing event than this resend has found,
+                    // perhaps because its row has since been deleted. That
+                    // event is still missing, so keep the entry and update only its time.
                     Some(known) if known.missing.place > entry.missing.place => {
                         known.asked_at = entry.asked_at;
                     }
@@ -200,13 +208,15 @@ impl ExtraRowContent for Vec<IncompleteEntry> {
     const KIND: ExtraRowKind = ExtraRowKind::IncompleteKeys;
 }
 
-/// Returns an identifier of the database that changes whenever its OIDs may have, for example after a restore.
+/// Returns an identifier of the database that changes whenever its OIDs may have, for example after
+/// a restore.
 pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
     let sql = "SELECT concat(system_identifier, '/', to_regclass('pgoutbox.relay')::oid) FROM pg_control_system()";
     Ok(session.query_one(ERROR_CONTEXT, sql, &[]).await?.get(0))
 }
 
-/// Reads the list, with the current names of its tables. `set_name` is the configured slot name, which shards share.
+/// Reads the list, with the current names of its tables. `set_name` is the configured slot name,
+/// which shards share.
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
     let sql = format!("SELECT {}", ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql());
     let row = session.query_one(ERROR_CONTEXT, &sql, &[]).await?;
@@ -229,8 +239,9 @@ pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<Incomplete
         let table_rows = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
         let names: Vec<_> =
             table_rows.map(|row| TableName { schema: row.get(1), table: row.get(2) }).collect();
-        // Adopt the table's current name, unless the entry's name now belongs to its partition root. That happens when an outbox table
-        // is converted to a partition, and its new parent takes its name.
+        // Adopt the table's current name, unless the entry's name now belongs to its partition
+        // root. That happens when an outbox table is converted to a partition, and its new
+        // parent takes its name.
         if let Some(name) = names.first()
             && !names.contains(&entry.table)
         {

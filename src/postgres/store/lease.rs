@@ -1,10 +1,11 @@
-//! Reads and renews the polling lease, which lets one process at a time send rows from a relay's tables. An advisory lock
-//! could not do that, because a connection pooler does not preserve SQL sessions.
+//! Reads and renews the polling lease, which lets one process at a time send rows from a relay's
+//! tables. An advisory lock could not do that, because a connection pooler does not preserve SQL
+//! sessions.
 //!
 //! In both modes, the lease also reserves the stream between two sessions of one process.
 //!
-//! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The stored state is protected
-//! separately, by the epoch, which whoever takes the lease raises.
+//! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The
+//! stored state is protected separately, by the epoch, which whoever takes the lease raises.
 
 use std::time::Duration;
 
@@ -20,26 +21,29 @@ use crate::postgres::replication::quote::literal;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 
-/// How long the lease is valid after a renewal, and so how long a standby instance waits for a crashed holder.
+/// How long the lease is valid after a renewal, and so how long a standby instance waits for a
+/// crashed holder.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 
 /// Sending stops this long before the lease expires, so that requests in flight can complete.
 const SEND_MARGIN: Duration = Duration::from_secs(2);
-/// Separates the processes in `held_by`. There are several if a new shard has inherited the leases of the shards it replaces.
+/// Separates the processes in `held_by`. There are several if a new shard has inherited the leases
+/// of the shards it replaces.
 const HOLDER_SEPARATOR: &str = "; ";
 
 /// How often the background task checks whether the lease needs renewing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Describes another process that holds the lease of the relay `name`, as in `pid 7 on web-1`. A process that is known to
-/// have exited on this machine does not count.
+/// Describes another process that holds the lease of the relay `name`, as in `pid 7 on web-1`. A
+/// process that is known to have exited on this machine does not count.
 pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
     let sql = "SELECT held_by FROM pgoutbox.relay WHERE slot = $1 AND held_by IS NOT NULL AND held_until > clock_timestamp()";
     let me = ThisProcess::new();
     let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
     let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(HOLDER_SEPARATOR));
     let holder = holders.find(|process| *process != me.name && !me.can_prove_exit_of(process));
-    // Show only the readable part of the process's name, without the unique identifier that follows it.
+    // Show only the readable part of the process's name, without the unique identifier that follows
+    // it.
     Ok(holder.and_then(|process| process.split(IDENTITY_SEPARATOR).next()).map(str::to_owned))
 }
 
@@ -78,7 +82,8 @@ pub async fn release(session: &SqlSession, name: &str) -> Result<(), Failure> {
     session.batch("releasing the lease", &sql).await
 }
 
-/// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders may still be sending.
+/// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders
+/// may still be sending.
 pub async fn inherit(
     session: &SqlSession,
     new_slot: &str,
@@ -93,19 +98,21 @@ pub async fn inherit(
     session.query("handing over the polling lease", &sql, &[&new_slot, &old_slots]).await.map(drop)
 }
 
-/// A background task that renews the lease while its holder's own SQL session is busy with a long statement.
-/// Dropping it ends the task and moves `owned_until` to the present, which stops all sending.
+/// A background task that renews the lease while its holder's own SQL session is busy with a long
+/// statement. Dropping it ends the task and moves `owned_until` to the present, which stops all
+/// sending.
 #[derive(Debug)]
 pub struct LeaseRenewal {
-    /// The deadline after which the relay must stop sending. Despite its name, a [`Now`] can be in the future: it is
-    /// one point in time on both the monotonic and the wall clock.
+    /// The deadline after which the relay must stop sending. Despite its name, a [`Now`] can be in
+    /// the future: it is one point in time on both the monotonic and the wall clock.
     pub(super) owned_until: watch::Sender<Now>,
     _task: JoinSet<()>,
 }
 
 impl LeaseRenewal {
-    /// Starts the task for a lease that was taken at `leased_at`. It opens a connection for each renewal.
-    /// `holder` has what a renewal must verify: the relay's name, its epoch, and an SQL condition that the server has not restarted.
+    /// Starts the task for a lease that was taken at `leased_at`. It opens a connection for each
+    /// renewal. `holder` has what a renewal must verify: the relay's name, its epoch, and an
+    /// SQL condition that the server has not restarted.
     pub(super) fn start(
         settings: Settings,
         application_name: String,
@@ -114,8 +121,9 @@ impl LeaseRenewal {
     ) -> Self {
         let owned_until = watch::Sender::new(leased_at + (LEASE_DURATION - SEND_MARGIN));
         let mut task = JoinSet::new();
-        // This extends the lease unless it was released, the epoch has changed, or the server has restarted. The last is tested by
-        // `server_run.condition()`, which is false after a restart or failover. A local commit does not wait for a synchronous standby.
+        // This extends the lease unless it was released, the epoch has changed, or the server has
+        // restarted. The last is tested by `server_run.condition()`, which is false after a
+        // restart or failover. A local commit does not wait for a synchronous standby.
         let sql = format!(
             "SET LOCAL synchronous_commit = local;
              UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'
@@ -131,8 +139,9 @@ impl LeaseRenewal {
             loop {
                 sleep(CHECK_INTERVAL).await;
                 let now = Now::read();
-                // The holder's own writes usually renew the lease, so this task waits until only half of it remains. The deadline
-                // is `SEND_MARGIN` before the lease expires, so by then it is half a lease minus that margin away.
+                // The holder's own writes usually renew the lease, so this task waits until only
+                // half of it remains. The deadline is `SEND_MARGIN` before the
+                // lease expires, so by then it is half a lease minus that margin away.
                 let is_half_elapsed =
                     (now + (LEASE_DURATION / 2 - SEND_MARGIN)).has_reached(*deadline.borrow());
                 if !is_half_elapsed {

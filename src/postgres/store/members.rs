@@ -1,4 +1,5 @@
-//! Reads which shards of a set have stored state and which are running, for status reports and configuration checks.
+//! Reads which shards of a set have stored state and which are running, for status reports and
+//! configuration checks.
 //!
 //! An ordinary relay is a set of one.
 
@@ -11,11 +12,12 @@ use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{Advice, RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
-/// Selects a [`Member`] for each relay of the set `$1`. Despite its name, the JSON column `resend` of the state row holds the registry, including the membership under the key `shard`.
+/// Selects a [`Member`] for each relay of the set `$1`. Despite its name, the JSON column `resend`
+/// of the state row holds the registry, including the membership under the key `shard`.
 /// Rows are converted to JSON, because the table of an earlier release may lack some columns.
 ///
-/// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is active. A relay without a membership
-/// forms a set that is named after its slot.
+/// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is
+/// active. A relay without a membership forms a set that is named after its slot.
 const MEMBERS_SQL: &str = "\
 SELECT relay.slot, shard,
        coalesce((to_jsonb(relay) ->> 'held_until')::timestamptz > clock_timestamp(), false)
@@ -30,7 +32,8 @@ ORDER BY relay.slot";
 #[derive(Clone, Debug, Deserialize)]
 pub struct Member {
     pub slot: String,
-    /// The relay's index in its set, and the set's size (`of`). It is `None` for a relay that has never been sharded.
+    /// The relay's index in its set, and the set's size (`of`). It is `None` for a relay that has
+    /// never been sharded.
     shard: Option<Membership>,
     /// Whether a process holds the member's slot or polling lease.
     pub is_running: bool,
@@ -71,7 +74,8 @@ impl Members {
         session.read("reading `pgoutbox.relay`", MEMBERS_SQL, &[&set]).await.map(Self)
     }
 
-    /// Returns the number of shards that the outbox is divided into now, or `None` if the set has no members except pending ones.
+    /// Returns the number of shards that the outbox is divided into now, or `None` if the set has
+    /// no members except pending ones.
     pub fn count(&self) -> Option<u32> {
         self.0.iter().filter(|it| !it.is_pending()).map(|it| it.shard().count).max()
     }
@@ -121,7 +125,8 @@ impl SetStatus {
         })
     }
 
-    /// Describes the unfinished reshard and the fix, if there is one. It can be canceled only before the handover.
+    /// Describes the unfinished reshard and the fix, if there is one. It can be canceled only
+    /// before the handover.
     pub fn unfinished_reshard(&self) -> Option<Advice> {
         let target_count = self.resharding_to?;
         let shard_count = self.of;

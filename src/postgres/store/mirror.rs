@@ -1,5 +1,6 @@
-//! Converts the state to the older storage format 1, without I/O. The relay stores this mirror together with its
-//! state, so that an earlier release can resume from it after a downgrade without skipping a row.
+//! Converts the state to the older storage format 1, without I/O. The relay stores this mirror
+//! together with its state, so that an earlier release can resume from it after a downgrade without
+//! skipping a row.
 //!
 //! `Source::Tables` means that the relay reads the tables, and does not stream from a slot.
 
@@ -10,10 +11,11 @@ use serde_json::json;
 use super::state::{Checkpoint, Source, State};
 use crate::postgres::table::PgSnapshot;
 
-/// Returns format 1's single snapshot, whose visible rows count as processed, or `None` if there is none yet.
+/// Returns format 1's single snapshot, whose visible rows count as processed, or `None` if there is
+/// none yet.
 ///
-/// A streaming relay gets the oldest snapshot of any table. A polling relay gets the one that its unpinned tables share,
-/// because [`mirrored_polling`] lists the pinned tables separately.
+/// A streaming relay gets the oldest snapshot of any table. A polling relay gets the one that its
+/// unpinned tables share, because [`mirrored_polling`] lists the pinned tables separately.
 pub(super) fn mirrored_snapshot(state: &State) -> Option<&PgSnapshot> {
     let shared = &state.checkpoint.progress.snapshot;
     if state.checkpoint.source == Source::Tables {
@@ -26,13 +28,15 @@ pub(super) fn mirrored_snapshot(state: &State) -> Option<&PgSnapshot> {
     snapshots.reduce(|oldest, next| if next.covers(oldest) { oldest } else { next })
 }
 
-/// Returns the fingerprint of each published table, by `schema.table`. A fingerprint summarizes the catalog rows that put
-/// the table in the publication, so that a change can be detected.
+/// Returns the fingerprint of each published table, by `schema.table`. A fingerprint summarizes the
+/// catalog rows that put the table in the publication, so that a change can be detected.
 pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
     let mirrored = state.registry.tables.values().filter_map(|entry| {
-        // The current format can append further details after a `#`. A format 1 binary computes only the part before it.
+        // The current format can append further details after a `#`. A format 1 binary computes
+        // only the part before it.
         let fingerprint = entry.fingerprint.as_ref()?.split('#').next()?;
-        // This suffix tells a format 1 binary that rows may have been missed, which keeps it from advancing its snapshot.
+        // This suffix tells a format 1 binary that rows may have been missed, which keeps it from
+        // advancing its snapshot.
         let suffix = if entry.pin.is_some() { "/?" } else { "" };
         Some((entry.name.to_string(), format!("{fingerprint}{suffix}")))
     });
@@ -44,8 +48,8 @@ pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
 /// - `lsn`: the position after the current one, from which the earlier release numbers its events;
 /// - `rows`: how many events are already numbered at that position, which is none;
 /// - `held`: the snapshot of each pinned table, by its SQL name;
-/// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all existing rows. `only` can
-///   limit the rows with an SQL condition per table, and is left empty.
+/// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all
+///   existing rows. `only` can limit the rows with an SQL condition per table, and is left empty.
 pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let Checkpoint { source: Source::Tables, position, progress, .. } = &state.checkpoint else {
         return None;
@@ -55,8 +59,9 @@ pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let pinned_snapshots: BTreeMap<_, _> =
         pinned.map(|entry| (entry.name.sql(), &entry.progress.snapshot)).collect();
 
-    // A pinned table needs a backfill. Format 1 can describe only a single backfill, which covers all tables and selects their rows by a
-    // snapshot. That does not suit a table that is polled by its status column (`mark`), so with such a table, none is requested.
+    // A pinned table needs a backfill. Format 1 can describe only a single backfill, which covers
+    // all tables and selects their rows by a snapshot. That does not suit a table that is
+    // polled by its status column (`mark`), so with such a table, none is requested.
     let is_backfill = !pinned_snapshots.is_empty() && entries().all(|entry| entry.mark.is_none());
     let backfill = is_backfill.then(
         || json!({"is_copy": progress.snapshot.is_empty(), "from": progress.snapshot, "only": {}}),

@@ -5,8 +5,8 @@ use super::extra_row::ExtraRowKind;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Returns an SQL condition for the extra rows that no relay uses any more. Relays that meet the SQL condition `is_leaving` are
-/// about to be dropped, and do not count.
+/// Returns an SQL condition for the extra rows that no relay uses any more. Relays that meet the
+/// SQL condition `is_leaving` are about to be dropped, and do not count.
 pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     let is_any_of = |kinds: &[ExtraRowKind]| {
         Vec::from_iter(kinds.iter().map(|kind| format!("slot LIKE '%{}'", kind.suffix())))
@@ -14,7 +14,8 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     };
     let belongs_to_set = is_any_of(&ExtraRowKind::PER_SET);
     let belongs_to_relay = is_any_of(&ExtraRowKind::PER_RELAY);
-    // A shard stores its set name in the JSON of the column `resend`. For a relay without shards, the set name is its slot.
+    // A shard stores its set name in the JSON of the column `resend`. For a relay without shards,
+    // the set name is its slot.
     format!(
         "CASE WHEN {belongs_to_set} THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member
@@ -24,8 +25,8 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     )
 }
 
-/// Empties the rows that the `drop` of an earlier release has left behind. The relay's role lacks `DELETE`, so this only
-/// clears the column `polled`, which holds their content.
+/// Empties the rows that the `drop` of an earlier release has left behind. The relay's role lacks
+/// `DELETE`, so this only clears the column `polled`, which holds their content.
 pub(super) async fn clear(session: &SqlSession) -> Result<(), Failure> {
     let context = "clearing unused rows of `pgoutbox.relay`";
     let is_orphan = is_orphan_sql(/* is_leaving */ "false");

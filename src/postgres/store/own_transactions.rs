@@ -1,7 +1,8 @@
 //! Distinguishes the relay's own transactions from those of other clients.
 //!
-//! Storing progress takes a transaction, which changes the server's snapshot. If the relay mistook that for application
-//! activity, it would keep reading tables and storing progress on an idle database.
+//! Storing progress takes a transaction, which changes the server's snapshot. If the relay mistook
+//! that for application activity, it would keep reading tables and storing progress on an idle
+//! database.
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,8 @@ impl OwnTransactions {
         self.0.truncate(MAX_REMEMBERED_XIDS);
     }
 
-    /// Whether any other transaction has ended between the snapshots. If none has, no table has changed.
+    /// Whether any other transaction has ended between the snapshots. If none has, no table has
+    /// changed.
     pub fn has_other_activity_between(&self, earlier: &PgSnapshot, now: &PgSnapshot) -> bool {
         earlier.newly_visible_in(now).any(|xid| !self.0.contains(&xid))
     }

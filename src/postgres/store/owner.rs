@@ -1,7 +1,8 @@
 //! Lets the running relay session own its stored state and write it.
 //!
-//! A session takes ownership by raising the epoch, and all its writes are fenced. A session that reads tables also
-//! holds a lease, which keeps other instances from taking over until it expires. Every write renews the lease.
+//! A session takes ownership by raising the epoch, and all its writes are fenced. A session that
+//! reads tables also holds a lease, which keeps other instances from taking over until it expires.
+//! Every write renews the lease.
 
 use std::time::Duration;
 
@@ -21,14 +22,18 @@ use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
 pub struct StateOwner {
-    /// What every write checks: the relay's slot name, the epoch, and the *server run*, which identifies the server's last start.
+    /// What every write checks: the relay's slot name, the epoch, and the *server run*, which
+    /// identifies the server's last start.
     pub holder: EpochHolder,
-    /// How long each write extends the lease. It is zero while streaming, because the slot then keeps other processes out.
+    /// How long each write extends the lease. It is zero while streaming, because the slot then
+    /// keeps other processes out.
     pub lease: Duration,
-    /// Receipts that could not be stored. The next write of the state exempts their rows from the audit.
+    /// Receipts that could not be stored. The next write of the state exempts their rows from the
+    /// audit.
     pub discarded_receipts: DiscardedReceipts,
     state: State,
-    /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is outdated.
+    /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is
+    /// outdated.
     writer_xid: i64,
     /// The IDs of the latest transactions that this owner has committed.
     transactions: OwnTransactions,
@@ -36,7 +41,8 @@ pub struct StateOwner {
 }
 
 impl StateOwner {
-    /// Takes ownership by raising the epoch, and commits `state`, which must have been read in `transaction`.
+    /// Takes ownership by raising the epoch, and commits `state`, which must have been read in
+    /// `transaction`.
     pub async fn take(
         mut transaction: StateTransaction<'_>,
         mut state: State,
@@ -59,7 +65,8 @@ impl StateOwner {
         })
     }
 
-    /// Keeps the lease from expiring between writes, for as long as the owner exists. `leased_at` is when it was acquired.
+    /// Keeps the lease from expiring between writes, for as long as the owner exists. `leased_at`
+    /// is when it was acquired.
     pub fn renew_in_background(
         &mut self,
         settings: &Settings,
@@ -70,12 +77,14 @@ impl StateOwner {
             Some(LeaseRenewal::start(settings.clone(), application_name, &self.holder, leased_at));
     }
 
-    /// Subscribes to the deadline up to which the lease allows sending. Returns `None` unless the lease is being renewed.
+    /// Subscribes to the deadline up to which the lease allows sending. Returns `None` unless the
+    /// lease is being renewed.
     pub fn owned_until(&self) -> Option<watch::Receiver<Now>> {
         self.renewal.as_ref().map(|it| it.owned_until.subscribe())
     }
 
-    /// Stops renewing the lease and expires the sending deadline, so that the lease can be released.
+    /// Stops renewing the lease and expires the sending deadline, so that the lease can be
+    /// released.
     pub fn end_renewal(&mut self) {
         self.renewal = None;
     }
@@ -87,8 +96,9 @@ impl StateOwner {
 
     /// Applies `change` to the state, and writes the result. Safe to cancel.
     ///
-    /// The stored state can be newer than this owner's copy, if `pgoutbox init` or a canceled call of this method has written it. The
-    /// state is then reloaded, and `change` is applied again. It may already contain that change, so `change` must be idempotent.
+    /// The stored state can be newer than this owner's copy, if `pgoutbox init` or a canceled call
+    /// of this method has written it. The state is then reloaded, and `change` is applied
+    /// again. It may already contain that change, so `change` must be idempotent.
     pub async fn update(
         &mut self,
         session: &SqlSession,
@@ -98,15 +108,17 @@ impl StateOwner {
             let mut state = self.state.clone();
             change(&mut state);
             let exemptions = self.discarded_receipts.pending();
-            // The audit would report a processed row whose receipt was discarded. This write may record such rows as processed, so it
-            // must also exempt them. The exemption covers the rows from the stored progress up to the server's current transaction ID and
-            // time, which `current_receipt_horizon` reads.
+            // The audit would report a processed row whose receipt was discarded. This write may
+            // record such rows as processed, so it must also exempt them. The exemption
+            // covers the rows from the stored progress up to the server's current transaction ID
+            // and time, which `current_receipt_horizon` reads.
             if exemptions.affects(&state) {
                 exemptions.apply(&self.state, &mut state, current_receipt_horizon(session).await?);
             }
 
             let EpochHolder { slot, epoch, server_run, .. } = &self.holder;
-            // The registry is the part of the state with one entry per table. It is written only if it has changed.
+            // The registry is the part of the state with one entry per table. It is written only if
+            // it has changed.
             let has_new_registry = state.registry != self.state.registry;
             let save = StateWrite {
                 slot,
@@ -114,7 +126,8 @@ impl StateOwner {
                 server_run,
                 last_writer_xid: Some(self.writer_xid),
                 has_new_registry,
-                // Only the owner's writes also update the lease, and the copy of the progress that a downgraded relay would read.
+                // Only the owner's writes also update the lease, and the copy of the progress that
+                // a downgraded relay would read.
                 owns_epoch: true,
                 lease: Some(self.lease),
             };
@@ -137,16 +150,19 @@ impl StateOwner {
         }
     }
 
-    /// Flushes the server's WAL by committing a fenced transaction. Call this before sending rows that were read from a table.
+    /// Flushes the server's WAL by committing a fenced transaction. Call this before sending rows
+    /// that were read from a table.
     ///
-    /// A row that was committed with `synchronous_commit = off` is visible before it is on disk, so a crash could otherwise undo it
-    /// after its event was delivered. Unlike WAL functions such as `pg_current_wal_flush_lsn`, a commit works on every server.
+    /// A row that was committed with `synchronous_commit = off` is visible before it is on disk, so
+    /// a crash could otherwise undo it after its event was delivered. Unlike WAL functions such
+    /// as `pg_current_wal_flush_lsn`, a commit works on every server.
     pub async fn flush_wal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
         }
-        // Assigning a transaction ID makes the transaction write a commit record, and `local` waits for the flush but not for standbys.
-        // The `WHERE` condition fails if this session is fenced. `WRITING` describes the operation in error messages.
+        // Assigning a transaction ID makes the transaction write a commit record, and `local` waits
+        // for the flush but not for standbys. The `WHERE` condition fails if this session
+        // is fenced. `WRITING` describes the operation in error messages.
         let sql = format!(
             "SELECT pg_current_xact_id()::text::bigint, set_config('synchronous_commit', 'local', true) WHERE {}",
             self.holder.lock_epoch_sql()
@@ -162,12 +178,14 @@ impl StateOwner {
         &self.transactions
     }
 
-    /// Whether `failure` means that another session has raised the epoch, or that the server has restarted or failed over.
+    /// Whether `failure` means that another session has raised the epoch, or that the server has
+    /// restarted or failed over.
     pub fn is_fenced(failure: &Failure) -> bool {
         matches!(failure.error_code(), Some(EPOCH_LOST | RESTARTED))
     }
 
-    /// Returns the failure that explains why a fenced statement found no row: a server restart, or else a takeover.
+    /// Returns the failure that explains why a fenced statement found no row: a server restart, or
+    /// else a takeover.
     pub async fn fencing_failure(&self, session: &SqlSession) -> Failure {
         self.holder.server_run.verify(session).await.err().unwrap_or_else(|| {
             let message =
@@ -176,7 +194,8 @@ impl StateOwner {
         })
     }
 
-    /// Adopts the state that another transaction has written under this epoch. Fails if this session is fenced.
+    /// Adopts the state that another transaction has written under this epoch. Fails if this
+    /// session is fenced.
     async fn reload(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let stored = StoredState::read(session, &self.holder.slot).await?;
         // This fails if the server has restarted or failed over since the session took ownership.
@@ -188,7 +207,8 @@ impl StateOwner {
                 && stored.row.epoch == self.holder.epoch
                 && stored.writer_xid != Some(self.writer_xid)
         });
-        // `current_state` is `None` if an earlier release of pgoutbox, which stores its progress in an older format, has run since.
+        // `current_state` is `None` if an earlier release of pgoutbox, which stores its progress in
+        // an older format, has run since.
         let Some((state, writer_xid)) =
             newer.and_then(|stored| stored.current_state().cloned().zip(stored.writer_xid))
         else {

@@ -1,12 +1,14 @@
 //! Reads and writes `pgoutbox.parked`, which stores the events that could not be delivered.
 //!
-//! The table holds an event's outbox row rather than its encoded message, so that a corrected route applies to the next
-//! attempt. Every change requires ownership of the relay, which an [`EpochHolder`] proves. The command `pgoutbox parked`
-//! therefore asks a running relay to make its changes.
+//! The table holds an event's outbox row rather than its encoded message, so that a corrected route
+//! applies to the next attempt. Every change requires ownership of the relay, which an
+//! [`EpochHolder`] proves. The command `pgoutbox parked` therefore asks a running relay to make its
+//! changes.
 //!
-//! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`, and the column `unit_hash`
-//! identifies it. The columns `commit_lsn` and `ordinal` are an event's place, and `id_hash`, a hash of its ID, distinguishes events at
-//! the same place. The column `fate` has the event's state:
+//! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`,
+//! and the column `unit_hash` identifies it. The columns `commit_lsn` and `ordinal` are an event's
+//! place, and `id_hash`, a hash of its ID, distinguishes events at the same place. The column
+//! `fate` has the event's state:
 //!
 //! | State | Meaning |
 //! |---|---|
@@ -14,12 +16,14 @@
 //! | `halted` | It waits unsettled in the relay's memory, and is stored only for operators to see |
 //! | `dead`, `skipped` | It was set aside as a dead letter or by an operator |
 //!
-//! A stored event is a *copy* if a backfill or a poll will read its outbox row again. Copies and rows are matched by a *digest*, a hash
-//! of the event's values. A value that is too large to store is *omitted*, and is read from the outbox row when it is needed. Texts are
-//! stored *escaped* where they have bytes that the database's encoding cannot represent.
+//! A stored event is a *copy* if a backfill or a poll will read its outbox row again. Copies and
+//! rows are matched by a *digest*, a hash of the event's values. A value that is too large to store
+//! is *omitted*, and is read from the outbox row when it is needed. Texts are stored *escaped*
+//! where they have bytes that the database's encoding cannot represent.
 //!
-//! Writes go through `EpochHolder::execute_fenced`, which binds the slot to `$1` and the epoch to `$2`, and returns the places of the
-//! changed rows. In their SQL, `kept` is the stored row, and the relation `holder` has a row only while the caller owns the relay.
+//! Writes go through `EpochHolder::execute_fenced`, which binds the slot to `$1` and the epoch to
+//! `$2`, and returns the places of the changed rows. In their SQL, `kept` is the stored row, and
+//! the relation `holder` has a row only while the caller owns the relay.
 //!
 //! | Module | Responsibility |
 //! |---|---|

@@ -54,8 +54,8 @@ impl StoredPauses {
         Ok(Self { pauses, now })
     }
 
-    /// Begins a transaction, and reads the pauses under a lock, so that concurrent commands keep each other's changes. Either
-    /// call [`Self::commit`], or drop the session to roll back.
+    /// Begins a transaction, and reads the pauses under a lock, so that concurrent commands keep
+    /// each other's changes. Either call [`Self::commit`], or drop the session to roll back.
     pub async fn lock(session: &SqlSession, set: &str) -> Result<Self, Failure> {
         // An unavailable synchronous standby must not keep an operator from pausing or resuming.
         session.begin(WRITING, Limits::INHERITED, "SET LOCAL synchronous_commit = local").await?;
@@ -65,7 +65,8 @@ impl StoredPauses {
 
     /// Stores the locked pauses under a new revision, and returns that.
     pub async fn commit(mut self, session: &SqlSession, set: &str) -> Result<u64, Failure> {
-        // A failover can lose the latest revisions. Following the clock avoids reusing one that a relay has already applied.
+        // A failover can lose the latest revisions. Following the clock avoids reusing one that a
+        // relay has already applied.
         let now_millis = self.now.as_micros().unsigned_abs() / 1000;
         self.pauses.revision = now_millis.max(self.pauses.revision.saturating_add(1));
 

@@ -1,7 +1,9 @@
-//! Counts and discards a relay's *pending events*: its parked events, its scheduled events and its open resend.
+//! Counts and discards a relay's *pending events*: its parked events, its scheduled events and its
+//! open resend.
 //!
-//! The relay sends these even if every outbox row is processed. A restored production database needs that, but a staging copy
-//! must not send them. `pgoutbox recover` therefore reports them, and discards them only on request.
+//! The relay sends these even if every outbox row is processed. A restored production database
+//! needs that, but a staging copy must not send them. `pgoutbox recover` therefore reports them,
+//! and discards them only on request.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,13 +29,15 @@ const DELETE_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_se
 pub struct PendingEvents {
     /// The number of parked events, or `None` if they could not be counted.
     parked: Option<u64>,
-    /// The number of rows in the schedule tables, which all shards share, or `None` if they could not be counted.
+    /// The number of rows in the schedule tables, which all shards share, or `None` if they could
+    /// not be counted.
     scheduled: Option<u64>,
     has_open_resend: bool,
 }
 
 impl PendingEvents {
-    /// Counts the events for a message. A count that fails is reported as unknown, so that it cannot prevent a recovery.
+    /// Counts the events for a message. A count that fails is reported as unknown, so that it
+    /// cannot prevent a recovery.
     pub async fn count(session: &SqlSession, source: &PostgresConfig) -> Self {
         let slot = source.slot.as_deref().unwrap_or_default();
         let resend = resend_job::read(session, slot).await;
@@ -49,8 +53,8 @@ impl PendingEvents {
         self.parked == Some(0) && self.scheduled == Some(0) && !self.has_open_resend
     }
 
-    /// Skips the parked events and dead letters, deletes the scheduled events, and ends an open resend.
-    /// Call this in the transaction in which `holder` took ownership of the relay.
+    /// Skips the parked events and dead letters, deletes the scheduled events, and ends an open
+    /// resend. Call this in the transaction in which `holder` took ownership of the relay.
     pub async fn discard(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -61,13 +65,15 @@ impl PendingEvents {
         let skipped_by = "pgoutbox recover";
         parked::skip(session, holder, &every_event, reason, skipped_by).await?;
 
-        // Unlike `TRUNCATE`, `DELETE` does not block the application's inserts, and the relay's role may run it.
+        // Unlike `TRUNCATE`, `DELETE` does not block the application's inserts, and the relay's
+        // role may run it.
         for table in schedule_tables(session, source).await? {
             let sql = format!("DELETE FROM {}", table.sql());
             session.execute("deleting scheduled events", DELETE_LIMITS, &sql).await?;
         }
 
-        // A canceled resend continues until each started key has reached its newest event. Mark it as ended, so that it sends nothing.
+        // A canceled resend continues until each started key has reached its newest event. Mark it
+        // as ended, so that it sends nothing.
         let had_open_resend = resend_job::cancel(session, &holder.slot).await?;
         if had_open_resend && let Some(mut job) = resend_job::read(session, &holder.slot).await? {
             job.progress.waits = None;

@@ -1,20 +1,24 @@
-//! Names this process as the holder of a polling lease, and recognizes the name of one that has exited on this machine.
-//! A restarted relay can then take the lease at once, instead of waiting for it to expire.
+//! Names this process as the holder of a polling lease, and recognizes the name of one that has
+//! exited on this machine. A restarted relay can then take the lease at once, instead of waiting
+//! for it to expire.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
 use crate::primitives::host;
 
-/// Separates the human-readable part of [`ThisProcess::name`] from the part that identifies the process uniquely.
+/// Separates the human-readable part of [`ThisProcess::name`] from the part that identifies the
+/// process uniquely.
 pub(super) const IDENTITY_SEPARATOR: &str = ", process ";
 
 #[derive(Clone, Debug)]
 pub(super) struct ThisProcess {
-    /// The name under which it holds a lease: `pid 7 on web-1, process <boot ID>/<PID namespace>/7/<start time>`.
+    /// The name under which it holds a lease: `pid 7 on web-1, process <boot ID>/<PID
+    /// namespace>/7/<start time>`.
     pub(super) name: String,
-    /// The prefix `<boot ID>/<PID namespace>/`, within which PIDs can be compared. It is `None` if either part is unreadable,
-    /// because the namespace alone can be the same on different hosts.
+    /// The prefix `<boot ID>/<PID namespace>/`, within which PIDs can be compared. It is `None` if
+    /// either part is unreadable, because the namespace alone can be the same on different
+    /// hosts.
     pid_scope: Option<String>,
 }
 
@@ -39,7 +43,8 @@ impl ThisProcess {
         Self { name, pid_scope }
     }
 
-    /// Whether the process with the name `other` ran in the same PID scope as this one, and has certainly exited.
+    /// Whether the process with the name `other` ran in the same PID scope as this one, and has
+    /// certainly exited.
     pub(super) fn can_prove_exit_of(&self, other: &str) -> bool {
         let parse_local_process = || {
             let (_, identity) = other.split_once(IDENTITY_SEPARATOR)?;
@@ -52,7 +57,8 @@ impl ThisProcess {
         match start_time(pid) {
             // Another start time means that the PID was reused, or that the process is a zombie.
             Some(current_start) => current_start != recorded_start,
-            // The mount option `hidepid` hides other users' processes in `/proc`, so only `ESRCH` from `kill(pid, 0)` is proof.
+            // The mount option `hidepid` hides other users' processes in `/proc`, so only `ESRCH`
+            // from `kill(pid, 0)` is proof.
             None => {
                 Pid::from_raw(pid.cast_signed()).map(test_kill_process) == Some(Err(Errno::SRCH))
             }
@@ -60,13 +66,16 @@ impl ThisProcess {
     }
 }
 
-/// Returns when the process started, in clock ticks since boot. It is empty for a zombie, and `None` if it is not visible.
+/// Returns when the process started, in clock ticks since boot. It is empty for a zombie, and
+/// `None` if it is not visible.
 fn start_time(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The program's name is in parentheses and may contain anything, so the fields are counted from the last `) `.
+    // The program's name is in parentheses and may contain anything, so the fields are counted from
+    // the last `) `.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     let is_zombie = fields.next()? == "Z";
-    // In proc(5), the state that was just read is field 3, and `starttime` is field 22, so 18 fields are skipped.
+    // In proc(5), the state that was just read is field 3, and `starttime` is field 22, so 18
+    // fields are skipped.
     Some(if is_zombie { "" } else { fields.nth(18)? }.to_owned())
 }
 
@@ -84,7 +93,8 @@ mod tests {
         let me = ThisProcess::with_boot_id(Some("here"));
         assert!(!me.can_prove_exit_of(&me.name), "{me:?}");
         assert!(me.can_prove_exit_of(&predecessor(&me)));
-        // This is the name of a process on this machine with the PID `i32::MAX`, which Linux never assigns.
+        // This is the name of a process on this machine with the PID `i32::MAX`, which Linux never
+        // assigns.
         let unused_pid =
             format!("{IDENTITY_SEPARATOR}{}{}/1", me.pid_scope.as_ref().unwrap(), i32::MAX);
         assert!(me.can_prove_exit_of(&unused_pid));

@@ -1,7 +1,9 @@
 //! Reads and writes the tables behind receipts and their audit (docs/audit.md).
 //!
-//! - `pgoutbox.receipts` has the outcome of each event, packed into batches. A receipt's *source* is its event's table.
-//! - `pgoutbox.unaccounted` lists the *unaccounted* rows: processed outbox rows for which the audit found no receipt.
+//! - `pgoutbox.receipts` has the outcome of each event, packed into batches. A receipt's *source*
+//!   is its event's table.
+//! - `pgoutbox.unaccounted` lists the *unaccounted* rows: processed outbox rows for which the audit
+//!   found no receipt.
 //! - `pgoutbox.audit` records how far the audit has come.
 //!
 //! Each row of `pgoutbox.receipts` is a *batch* of receipts from one source:
@@ -14,9 +16,11 @@
 //! | `details` | The rest of each receipt in packed form, with times relative to `settled_from` |
 //! | `oldest_created`, `newest_created` | The bounds of the events' creation times, or NULL if those are unknown |
 //!
-//! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
+//! A table is *retired* if it was dropped or removed from the relay. The state lists it until its
+//! receipts have expired.
 //!
-//! The rows of all three tables are keyed by the relay's configured slot name, so all shards of a set share them.
+//! The rows of all three tables are keyed by the relay's configured slot name, so all shards of a
+//! set share them.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -30,8 +34,9 @@
 //! | `discarded` | Remembers the receipts that could not be stored, until the stored state exempts their rows from the audit |
 //! | `writer` | Stores a running session's receipts. `FailingSince` records when those writes began to fail |
 //!
-//! `may_be_table` says whether a receipt's source can be a given table, even after a rename or a restore. `is_retired_or_message` says
-//! whether the source is a retired table, or stands for logical messages.
+//! `may_be_table` says whether a receipt's source can be a given table, even after a rename or a
+//! restore. `is_retired_or_message` says whether the source is a retired table, or stands for
+//! logical messages.
 
 pub mod schema;
 mod write;

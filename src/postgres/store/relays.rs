@@ -1,11 +1,13 @@
-//! Answers questions about the stored state of any relay in the database, for commands, checks and retention: which tables
-//! and publications relays read, whether two of them conflict, and what dropping one would delete.
+//! Answers questions about the stored state of any relay in the database, for commands, checks and
+//! retention: which tables and publications relays read, whether two of them conflict, and what
+//! dropping one would delete.
 //!
 //! The state row reuses the column `resend` for
 //! the registry, which has nothing to do with resending.
 //!
-//! In a [`StoredState`], `row` is the relay row, and `saved_state` is the content of the state row. Releases with the older
-//! storage format update only the relay row, so `current_state` returns `saved_state` only if no such release has run since.
+//! In a [`StoredState`], `row` is the relay row, and `saved_state` is the content of the state row.
+//! Releases with the older storage format update only the relay row, so `current_state` returns
+//! `saved_state` only if no such release has run since.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -26,15 +28,16 @@ SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE class.oid = ANY ($1::bigint[]::oid[])";
 
-/// An SQL expression that combines the epoch and registry of all relays. It changes when a relay is added, starts a session,
-/// is recovered or registers a table, but not when one merely advances.
+/// An SQL expression that combines the epoch and registry of all relays. It changes when a relay is
+/// added, starts a session, is recovered or registers a table, but not when one merely advances.
 const REVISION_SQL: &str = "\
 (SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended(resend::text, 0) ELSE epoch END), ',' ORDER BY slot)
  FROM pgoutbox.relay)";
 
-/// Returns an SQL condition that holds only while no relay has been added, started a session, been recovered or changed its registry.
-/// Those are the changes that can make a processed row unprocessed again, so a statement that relies on rows being processed can
-/// guard itself with this condition. Call this before reading the state from which that statement is built.
+/// Returns an SQL condition that holds only while no relay has been added, started a session, been
+/// recovered or changed its registry. Those are the changes that can make a processed row
+/// unprocessed again, so a statement that relies on rows being processed can guard itself with this
+/// condition. Call this before reading the state from which that statement is built.
 pub async fn unchanged_condition(session: &SqlSession) -> Result<String, Failure> {
     let row = session
         .query_one("reading `pgoutbox.relay`", &format!("SELECT coalesce({REVISION_SQL}, '')"), &[])
@@ -42,9 +45,11 @@ pub async fn unchanged_condition(session: &SqlSession) -> Result<String, Failure
     Ok(format!("{REVISION_SQL} = {}", literal(row.get(0))))
 }
 
-/// Returns the failure to report if a relay other than `slot` polls rows of `table` by the same status column.
+/// Returns the failure to report if a relay other than `slot` polls rows of `table` by the same
+/// status column.
 ///
-/// `filter` is this relay's row filter. Different filters are taken to be disjoint, unless either relay is a shard.
+/// `filter` is this relay's row filter. Different filters are taken to be disjoint, unless either
+/// relay is a shard.
 pub fn status_column_conflict(
     relays: &[StoredState],
     slot: &str,
@@ -65,8 +70,8 @@ pub fn status_column_conflict(
     };
     let polls_same_rows = |relay: &&StoredState| relay.entry(table).is_some_and(competes);
 
-    // Relays of the same set never conflict: its shards divide the rows, and during a `reshard` the old and the new shards do not
-    // run at the same time.
+    // Relays of the same set never conflict: its shards divide the rows, and during a `reshard` the
+    // old and the new shards do not run at the same time.
     let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, StoredState::set_name);
     let other =
         relays.iter().filter(|relay| relay.set_name() != set).find(polls_same_rows)?.set_name();
@@ -88,8 +93,8 @@ pub fn status_column_conflict(
     )))
 }
 
-/// Builds the failure for a configured table that does not exist. It suggests the table's new name if it was renamed, or
-/// else a name that differs only in case. `Err` means that a lookup failed.
+/// Builds the failure for a configured table that does not exist. It suggests the table's new name
+/// if it was renamed, or else a name that differs only in case. `Err` means that a lookup failed.
 pub async fn missing_table_failure(
     session: &SqlSession,
     name: &TableName,
@@ -112,7 +117,8 @@ pub async fn missing_table_failure(
     })
 }
 
-/// Returns the current name of the table that some relay has recorded as `name`, if it still exists.
+/// Returns the current name of the table that some relay has recorded as `name`, if it still
+/// exists.
 pub async fn current_table_name(
     session: &SqlSession,
     name: &TableName,
@@ -124,12 +130,14 @@ pub async fn current_table_name(
     Ok(table_names(session, &oids).await?.pop())
 }
 
-/// Replaces each failure in `coverage` that reports a missing table with the more helpful [`missing_table_failure`].
+/// Replaces each failure in `coverage` that reports a missing table with the more helpful
+/// [`missing_table_failure`].
 pub async fn explain_missing_tables(
     session: &SqlSession,
     coverage: &mut Coverage,
 ) -> Result<(), Failure> {
-    // `omissions` has a failure for each thing that the publication lacks, and `missing` has the indexes of those about missing tables.
+    // `omissions` has a failure for each thing that the publication lacks, and `missing` has the
+    // indexes of those about missing tables.
     for (index, name) in &coverage.missing {
         if let Some(failure) = coverage.omissions.get_mut(*index) {
             *failure = missing_table_failure(session, name).await?;
@@ -138,7 +146,8 @@ pub async fn explain_missing_tables(
     Ok(())
 }
 
-/// Returns the current names of the tables that a relay has read, or that its stored names and patterns select.
+/// Returns the current names of the tables that a relay has read, or that its stored names and
+/// patterns select.
 pub async fn tables_of(
     session: &SqlSession,
     relay: &StoredState,
@@ -153,9 +162,11 @@ pub async fn tables_of(
     Ok(tables)
 }
 
-/// Plans the removal of the relay `slot` from `pgoutbox.<table>`. `leaving` has the slots of all relays being dropped.
+/// Plans the removal of the relay `slot` from `pgoutbox.<table>`. `leaving` has the slots of all
+/// relays being dropped.
 ///
-/// Returns the number of this relay's rows, the number of rows of relays that stay, and the `DELETE` for this relay's rows.
+/// Returns the number of this relay's rows, the number of rows of relays that stay, and the
+/// `DELETE` for this relay's rows.
 pub async fn plan_removal(
     session: &SqlSession,
     table: &str,
@@ -171,7 +182,8 @@ pub async fn plan_removal(
         session.query_one(&format!("counting the rows of `pgoutbox.{table}`"), &sql, &[]).await?;
     let count = |column: usize| row.get::<_, i64>(column).unsigned_abs();
 
-    // `pgoutbox.relay` also has each set's incomplete keys and pauses, which are deleted with the set's last member.
+    // `pgoutbox.relay` also has each set's incomplete keys and pauses, which are deleted with the
+    // set's last member.
     let is_orphan =
         if table == "relay" { orphans::is_orphan_sql(&is_own) } else { "false".to_owned() };
     let own_rows = count(0);
@@ -183,7 +195,8 @@ pub async fn plan_removal(
     ))
 }
 
-/// Counts the events that the relay `slot` has in `pgoutbox.parked`, other than those whose state (`fate`) is skipped.
+/// Counts the events that the relay `slot` has in `pgoutbox.parked`, other than those whose state
+/// (`fate`) is skipped.
 pub async fn undelivered_events(session: &SqlSession, slot: &str) -> Result<u64, Failure> {
     let sql = "SELECT count(*) FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'skipped'";
     Ok(session
@@ -204,8 +217,8 @@ pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failu
     Ok(last.map_or(Lsn::ZERO, |row| row.commit_lsn))
 }
 
-/// Returns the time up to which the relay `slot` has processed rows, if that is within the last hour. Returns `None` for a
-/// polling relay, which is one whose column `polled` is set.
+/// Returns the time up to which the relay `slot` has processed rows, if that is within the last
+/// hour. Returns `None` for a polling relay, which is one whose column `polled` is set.
 pub async fn recently_processed_at(
     session: &SqlSession,
     slot: &str,
@@ -231,12 +244,14 @@ impl StoredState {
         self.saved_state.as_ref()?.registry.shard.as_ref()
     }
 
-    /// Returns the slot name in the relay's configuration, which all shards of a set have in common.
+    /// Returns the slot name in the relay's configuration, which all shards of a set have in
+    /// common.
     pub fn set_name(&self) -> &str {
         self.membership().map_or(&self.row.slot, |it| &it.set)
     }
 
-    /// Returns the relay's entry for `table`. It is found by OID, or by name if the state is not trusted.
+    /// Returns the relay's entry for `table`. It is found by OID, or by name if the state is not
+    /// trusted.
     pub fn entry(&self, table: &Table) -> Option<&TableEntry> {
         let tables = &self.saved_state.as_ref()?.registry.tables;
         match self.is_trusted {
@@ -256,7 +271,8 @@ impl StoredState {
                 .collect();
         }
 
-        // A release with the older storage format ran last, and lists its tables in the row named after the slot.
+        // A release with the older storage format ran last, and lists its tables in the row named
+        // after the slot.
         let parse_name = |(name, oid): (&str, u32)| {
             let (schema, table) = name.split_once('.')?;
             Some((oid, TableName { schema: schema.to_owned(), table: table.to_owned() }))
@@ -274,8 +290,9 @@ impl StoredState {
         Ok(session.query_opt("looking up a publication", sql, &[&oid]).await?.map(|row| row.get(0)))
     }
 
-    /// Whether a slot with the relay's name can be the relay's own. A polling relay has a slot only if its state says so
-    /// (`owns_slot`), as during a change of mode. Otherwise, a slot of that name belongs to another client.
+    /// Whether a slot with the relay's name can be the relay's own. A polling relay has a slot only
+    /// if its state says so (`owns_slot`), as during a change of mode. Otherwise, a slot of
+    /// that name belongs to another client.
     pub fn may_own_slot(&self) -> bool {
         self.current_state().is_none_or(|state| {
             state.checkpoint.source == Source::Slot || state.checkpoint.owns_slot
@@ -288,8 +305,9 @@ impl StoredState {
     }
 }
 
-/// Returns the slot of another relay that already streams the `publication` that the new relay `slot` would use. Only a new relay
-/// is checked, so the result is `None` if `slot` already has state.
+/// Returns the slot of another relay that already streams the `publication` that the new relay
+/// `slot` would use. Only a new relay is checked, so the result is `None` if `slot` already has
+/// state.
 pub async fn other_reader(
     session: &SqlSession,
     slot: &str,

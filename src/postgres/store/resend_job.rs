@@ -1,8 +1,11 @@
-//! Stores a resend request and its progress, together called a *job*, as JSON in the column `resend` of the relay's row in
-//! `pgoutbox.relay`. The command `resend` submits or cancels the job, and the relay saves its progress. A relay has at most
-//! one job that is *open*, which means that it has not ended.
+//! Stores a resend request and its progress, together called a *job*, as JSON in the column
+//! `resend` of the relay's row in `pgoutbox.relay`. The command `resend` submits or cancels the
+//! job, and the relay saves its progress. A relay has at most one job that is *open*, which means
+//! that it has not ended.
 //!
-//! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key, and then by `place`, which here is a row's position within that key, and not in the stream. Its progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
+//! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key,
+//! and then by `place`, which here is a row's position within that key, and not in the stream. Its
+//! progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
 //! key of which any event may have been sent.
 //!
 //! A *local* commit is one that does not wait for synchronous standbys.
@@ -28,7 +31,8 @@ use crate::routing::ResendRedirect;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.relay`";
 
-/// Selects the events to resend. An event must meet every condition that is set, so an empty filter selects all.
+/// Selects the events to resend. An event must meet every condition that is set, so an empty filter
+/// selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendFilter {
     pub ids: Vec<String>,
@@ -43,7 +47,8 @@ pub struct ResendFilter {
     /// A table's name, with or without its schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// Narrows `ids` down to exact rows. Earlier releases ignore this field, so `ids` lists their IDs too.
+    /// Narrows `ids` down to exact rows. Earlier releases ignore this field, so `ids` lists their
+    /// IDs too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<SelectedRow>>,
 }
@@ -60,7 +65,8 @@ pub struct SelectedRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendJob {
     pub filter: ResendFilter,
-    /// Whether to resend only the selected events (`--only`), without the later events of their keys.
+    /// Whether to resend only the selected events (`--only`), without the later events of their
+    /// keys.
     pub only: bool,
     /// Where to send the events, or `None` to follow the routes.
     pub to: Option<ResendRedirect>,
@@ -68,7 +74,8 @@ pub struct ResendJob {
     pub rate: Option<usize>,
     /// When the resend was requested. This also distinguishes the job from a later one.
     pub asked_at: Timestamp,
-    /// The WAL position at the time of the request. It stands in for the events' own positions, which are no longer known.
+    /// The WAL position at the time of the request. It stands in for the events' own positions,
+    /// which are no longer known.
     pub lsn: Lsn,
     /// The number of events to resend, as counted at the time of the request.
     pub events: u64,
@@ -82,10 +89,11 @@ pub struct ResendJob {
     pub layout: Option<ResendLayout>,
 }
 
-/// The table, routes and unfinished key that a job's cursor refers to, so that a resumed job can detect changes to them.
+/// The table, routes and unfinished key that a job's cursor refers to, so that a resumed job can
+/// detect changes to them.
 ///
-/// After a downgrade, an earlier release of pgoutbox advances the job without updating the layout. The layout therefore has copies
-/// of `cursor` and `started`, which show whether it is outdated.
+/// After a downgrade, an earlier release of pgoutbox advances the job without updating the layout.
+/// The layout therefore has copies of `cursor` and `started`, which show whether it is outdated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResendLayout {
@@ -93,21 +101,24 @@ pub struct ResendLayout {
     pub cursor: Option<ResendCursor>,
     /// The job's `started` when this layout was written, as a table name and a key hash.
     pub started: Option<(String, i64)>,
-    /// Whether `started` may lag behind the keys that were really sent. That is so if an earlier release wrote it, because those
-    /// releases store it after sending instead of before.
+    /// Whether `started` may lag behind the keys that were really sent. That is so if an earlier
+    /// release wrote it, because those releases store it after sending instead of before.
     pub is_lagging: bool,
     /// The table that is being resent, or `None` once it is complete.
     pub table: Option<TableLayout>,
     /// A hash of each of that table's routes, in order.
     pub routes: Vec<u32>,
-    /// If the routes have changed, the hash of the last key whose resend began under the previous ones.
+    /// If the routes have changed, the hash of the last key whose resend began under the previous
+    /// ones.
     pub rerouted: Option<i64>,
-    /// Identifies the database to which the OIDs in `table` and `completed_tables` refer. They mean nothing in any other database.
+    /// Identifies the database to which the OIDs in `table` and `completed_tables` refer. They
+    /// mean nothing in any other database.
     pub database: String,
     /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a resumed job must not send again. The key's later events may already have been resent.
-    /// If a receiver accepted the row the second time, and discarded the repeats of those later events as duplicates, the last event that
+    /// The rejected rows beyond the cursor, which a resumed job must not send again. The key's
+    /// later events may already have been resent. If a receiver accepted the row the second
+    /// time, and discarded the repeats of those later events as duplicates, the last event that
     /// it kept would be an old one.
     pub rejected: BTreeSet<RejectedRow>,
     /// The ordering key at the cursor, while it is unfinished.
@@ -130,9 +141,11 @@ pub struct RejectedRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableLayout {
     pub oid: u32,
-    /// The name that the table had when the job reached it. The job's filter may still use this name after a rename.
+    /// The name that the table had when the job reached it. The job's filter may still use this
+    /// name after a rename.
     pub name: TableName,
-    /// The SQL expressions for a row's key and place. The cursor is valid only while they stay the same.
+    /// The SQL expressions for a row's key and place. The cursor is valid only while they stay the
+    /// same.
     pub signature: String,
 }
 
@@ -149,7 +162,8 @@ impl SelectedRow {
         if values.is_empty() {
             return "false".to_owned();
         }
-        // An unknown time on either side makes the comparison NULL, so such a row is selected by its ID alone.
+        // An unknown time on either side makes the comparison NULL, so such a row is selected by
+        // its ID alone.
         format!(
             "((concat({}), {}::timestamptz) IN (VALUES {})) IS NOT FALSE",
             escape_identifier(&table.id_column),
@@ -183,7 +197,8 @@ impl ResendJob {
         is_within_key || has_started_later_key
     }
 
-    /// Returns the entry for the list of incomplete keys which says that this job may have left any key of `table` incomplete.
+    /// Returns the entry for the list of incomplete keys which says that this job may have left any
+    /// key of `table` incomplete.
     pub fn incomplete_table_entry(
         &self,
         table: &TableLayout,
@@ -231,8 +246,8 @@ fn to_json(value: &impl Serialize) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))
 }
 
-/// Submits each job to the relay with the given slot, in one transaction, and returns `None`. If one of the relays still has
-/// an open job, it submits nothing and returns that relay's slot.
+/// Submits each job to the relay with the given slot, in one transaction, and returns `None`. If
+/// one of the relays still has an open job, it submits nothing and returns that relay's slot.
 pub async fn submit_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
@@ -251,14 +266,16 @@ pub async fn submit_all<'a>(
 
 /// Stores a new job for the relay. Returns `false` if its previous job is still open.
 async fn submit(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
-    // The commit is local, because one that waited for an unavailable standby would keep the relay's row locked.
+    // The commit is local, because one that waited for an unavailable standby would keep the
+    // relay's row locked.
     let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
                WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
                RETURNING set_config('synchronous_commit', 'local', true)";
     Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot, &to_json(job)?]).await?.is_some())
 }
 
-/// Asks the relay to end its job as soon as the keys that it has started are complete. Returns `false` if no job is open.
+/// Asks the relay to end its job as soon as the keys that it has started are complete. Returns
+/// `false` if no job is open.
 pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     // The commit must not wait for a missing standby, which may be the reason for the cancellation.
     let sql = "UPDATE pgoutbox.relay SET resend = resend || '{\"is_canceled\": true}'
@@ -267,9 +284,9 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot]).await?.is_some())
 }
 
-/// Stores the progress of `job` unless it has ended or was replaced, and returns whether the stored job was open, canceled or ended.
-/// The progress is merged into the stored JSON, so that a concurrent cancellation is not overwritten.
-/// The caller must have locked the relay's row.
+/// Stores the progress of `job` unless it has ended or was replaced, and returns whether the stored
+/// job was open, canceled or ended. The progress is merged into the stored JSON, so that a
+/// concurrent cancellation is not overwritten. The caller must have locked the relay's row.
 pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<JobState, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = resend || $2::text::jsonb || jsonb_build_object('layout', $3::text::jsonb)
                WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend -> 'asked_at' = $4::text::jsonb
@@ -284,10 +301,11 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
     Ok(JobState::from_canceled_flag(saved.map(|row| row.get(0))))
 }
 
-/// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`, in one transaction.
-/// Returns the result of [`save`], or `Ended` without a job.
+/// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`,
+/// in one transaction. Returns the result of [`save`], or `Ended` without a job.
 ///
-/// The call fails if another session has taken the relay over from `holder`. After a failure, drop the SQL session to roll back.
+/// The call fails if another session has taken the relay over from `holder`. After a failure, drop
+/// the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -338,14 +356,18 @@ impl JobState {
     }
 }
 
-/// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
-/// A job with `--only` does not count, because it need not complete its keys.
+/// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its
+/// partitions or one of its parents. A job with `--only` does not count, because it need not
+/// complete its keys.
 pub fn is_resending_sql(table: &Table) -> String {
-    // Besides one row per relay, `pgoutbox.relay` has auxiliary rows whose `slot` ends in `/state`. The `CASE` skips those, because their
-    // column `resend` does not hold a job. A job counts if:
+    // Besides one row per relay, `pgoutbox.relay` has auxiliary rows whose `slot` ends in `/state`.
+    // The `CASE` skips those, because their column `resend` does not hold a job. A job counts
+    // if:
     // - it has not ended, and was not requested with `--only`;
-    // - it may have sent an event. `started` is stored as `[table, key]`, and its key is `i64::MIN` until then;
-    // - `started` or `cursor` names `table`, or the layout has the OID of `table`, of one of its partitions or of an ancestor.
+    // - it may have sent an event. `started` is stored as `[table, key]`, and its key is `i64::MIN`
+    //   until then;
+    // - `started` or `cursor` names `table`, or the layout has the OID of `table`, of one of its
+    //   partitions or of an ancestor.
     format!(
         "EXISTS (SELECT FROM pgoutbox.relay AS job
                  WHERE CASE WHEN job.slot LIKE '%/state' THEN false

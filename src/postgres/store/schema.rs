@@ -1,9 +1,11 @@
-//! Checks whether `pgoutbox.relay` and `pgoutbox.parked` exist and have all their columns, or need `pgoutbox init`.
+//! Checks whether `pgoutbox.relay` and `pgoutbox.parked` exist and have all their columns, or need
+//! `pgoutbox init`.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// The name of each table, and the columns that later releases added. Only the existence of these columns is checked here.
+/// The name of each table, and the columns that later releases added. Only the existence of these
+/// columns is checked here.
 pub const TABLES: [(&str, &[&str]); 2] = [
     (
         "relay",
@@ -24,7 +26,8 @@ pub const TABLES: [(&str, &[&str]); 2] = [
     ("parked", &[]),
 ];
 
-/// Selects those of the columns `$1` that the table `pgoutbox.$2` lacks. It returns no row if the table does not exist.
+/// Selects those of the columns `$1` that the table `pgoutbox.$2` lacks. It returns no row if the
+/// table does not exist.
 const MISSING_COLUMNS_SQL: &str = "\
 SELECT ARRAY(
     SELECT name FROM unnest($1::text[]) AS name

@@ -1,9 +1,10 @@
-//! Checks a shard's configuration against the stored state of its set, so that every row belongs to exactly one shard
-//! (docs/scaling.md). The submodules implement `reshard`: `handover` moves the outbox from the old shards to the new ones, and
-//! `transition` has the steps around that, such as cancelling a reshard or removing the slots of the replaced shards.
+//! Checks a shard's configuration against the stored state of its set, so that every row belongs to
+//! exactly one shard (docs/scaling.md). The submodules implement `reshard`: `handover` moves the
+//! outbox from the old shards to the new ones, and `transition` has the steps around that, such as
+//! cancelling a reshard or removing the slots of the replaced shards.
 //!
-//! All shards must agree on their number, which the configuration and the state call `of`, and on each table's *shard key*:
-//! the column and hash function that assign a row to a shard.
+//! All shards must agree on their number, which the configuration and the state call `of`, and on
+//! each table's *shard key*: the column and hash function that assign a row to a shard.
 //!
 //! A state's `membership` names its set and that set's count.
 
@@ -23,8 +24,8 @@ use crate::postgres::table::{Catalog, ShardKey, Table};
 use crate::primitives::advice::{INIT, RESHARD};
 use crate::primitives::failure::Failure;
 
-/// Fails if the configuration would divide the rows differently than the stored set, or cannot divide them.
-/// Returns the stored members of the set.
+/// Fails if the configuration would divide the rows differently than the stored set, or cannot
+/// divide them. Returns the stored members of the set.
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
     if source.sharding.has_multiple_shards() {
@@ -33,7 +34,8 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
         let Members(stored_members) = &members;
         let relays =
             if stored_members.is_empty() { Vec::new() } else { StoredState::all(session).await? };
-        // A peer has the same set name and count. During a reshard, the shards with the other count are not compared.
+        // A peer has the same set name and count. During a reshard, the shards with the other count
+        // are not compared.
         let is_peer = |relay: &&StoredState| {
             Some(relay.set_name()) == source.sharding.set_name.as_deref()
                 && relay
@@ -42,8 +44,9 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
         };
 
         for table in catalog.tables.values() {
-            // A table without a usable shard key is an error if the configuration lists it by name. If it only matches a pattern, an
-            // existing shard still starts. A new shard fails in that case too, because its publication needs a row filter for the table.
+            // A table without a usable shard key is an error if the configuration lists it by name.
+            // If it only matches a pattern, an existing shard still starts. A new shard
+            // fails in that case too, because its publication needs a row filter for the table.
             let is_new_shard = members.get(source.sharding.own_shard).is_none();
             if (table.is_named || is_new_shard)
                 && let Some(Err(failure)) = &table.shard_key
@@ -53,7 +56,8 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
 
             for peer in relays.iter().filter(is_peer) {
                 let key = peer.entry(table).and_then(|entry| entry.key.clone());
-                // State is untrusted if it was restored from a dump. The column's `attnum` may have changed then, so it is looked up again.
+                // State is untrusted if it was restored from a dump. The column's `attnum` may have
+                // changed then, so it is looked up again.
                 let key =
                     key.map(|key| if peer.is_trusted { key } else { key.for_logical_copy(table) });
                 verify_key(table, key)?;
@@ -76,14 +80,16 @@ pub async fn verify_member(
     Ok(members)
 }
 
-/// Fails unless the configured number of shards is the stored or the pending one. Returns the stored members of the set.
+/// Fails unless the configured number of shards is the stored or the pending one. Returns the
+/// stored members of the set.
 pub async fn verify_count(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Members, Failure> {
     let Some(set) = &source.sharding.set_name else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
-        // The role may not read the stored state. The caller's own read of it will fail too, and reports that with a fix.
+        // The role may not read the stored state. The caller's own read of it will fail too, and
+        // reports that with a fix.
         Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Members::default(),
         members => members?,
     };
@@ -115,7 +121,8 @@ pub fn verify_keys(state: &State, catalog: &Catalog) -> Result<(), Failure> {
     catalog.tables.values().try_for_each(|table| verify_key(table, stored(table)))
 }
 
-/// Fails if the table's current shard key assigns rows differently than `stored`. It passes if either key is missing.
+/// Fails if the table's current shard key assigns rows differently than `stored`. It passes if
+/// either key is missing.
 fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     let keys = table.valid_shard_key().zip(stored);
     let Some((wanted, stored)) = keys.filter(|(wanted, stored)| !stored.agrees_with(wanted)) else {
@@ -138,8 +145,8 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     )))
 }
 
-/// Returns the failure for a shard whose state does not exist. Unlike an ordinary relay, a shard never creates its state
-/// from an existing slot.
+/// Returns the failure for a shard whose state does not exist. Unlike an ordinary relay, a shard
+/// never creates its state from an existing slot.
 pub fn missing_state_failure(source: &PostgresConfig) -> Failure {
     let Shard { index, count: of } = source.sharding.own_shard;
     let set = source.sharding.set_name.as_deref();
@@ -150,8 +157,9 @@ pub fn missing_state_failure(source: &PostgresConfig) -> Failure {
     .fix(format!("`{INIT}`"))
 }
 
-/// Returns the name of a set whose stored shards may not cover all rows of `table`, if there is one. Retention must not delete
-/// from the table then, because the uncovered rows may never have been sent. `readers` are those of `all_relays` that read the table.
+/// Returns the name of a set whose stored shards may not cover all rows of `table`, if there is
+/// one. Retention must not delete from the table then, because the uncovered rows may never have
+/// been sent. `readers` are those of `all_relays` that read the table.
 pub fn incomplete_set<'a>(
     readers: &[&'a StoredState],
     all_relays: &[StoredState],

@@ -1,8 +1,9 @@
-//! Tells the operator about *skipped* rows: those that become processed without being sent, such as the existing rows of a
-//! table that `init` adds. The notice counts them, and has the `recover` or `resend` commands that would send them after all.
+//! Tells the operator about *skipped* rows: those that become processed without being sent, such as
+//! the existing rows of a table that `init` adds. The notice counts them, and has the `recover` or
+//! `resend` commands that would send them after all.
 //!
-//! `pgoutbox recover` makes the relay backfill rows: all of them with `--all`, which `--where` can limit, or those that were committed
-//! after a snapshot with `--from`.
+//! `pgoutbox recover` makes the relay backfill rows: all of them with `--all`, which `--where` can
+//! limit, or those that were committed after a snapshot with `--from`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +26,8 @@ const COUNT_TIME_BUDGET: Duration = Duration::from_secs(10);
 pub struct SkipNotice {
     /// Says how many rows of each table are skipped, and why.
     pub message: String,
-    /// The commands that send the rows. They work once the skip is stored, whether or not the relay has run since.
+    /// The commands that send the rows. They work once the skip is stored, whether or not the
+    /// relay has run since.
     pub fix: String,
 }
 
@@ -41,16 +43,16 @@ pub struct SkippedRows<'a> {
 enum Selector {
     /// `recover` sends the whole table.
     All,
-    /// `recover` sends the rows that are unmarked in this status column. The relay is not configured to mark rows, so the skipped
-    /// rows will still be unmarked by then.
+    /// `recover` sends the rows that are unmarked in this status column. The relay is not
+    /// configured to mark rows, so the skipped rows will still be unmarked by then.
     Unmarked(StatusColumn),
-    /// `recover` starts at the first skipped row, by the table's identity or serial column. The status column cannot identify
-    /// the rows, because the relay will mark them.
+    /// `recover` starts at the first skipped row, by the table's identity or serial column. The
+    /// status column cannot identify the rows, because the relay will mark them.
     FromFirstSkippedRow,
     /// `recover` sends the rows committed after this snapshot.
     NotVisibleIn(PgSnapshot),
-    /// `resend` sends the rows. In a table that is polled by its status column, skipping a row marks it, and `recover` reads only
-    /// unmarked rows there.
+    /// `resend` sends the rows. In a table that is polled by its status column, skipping a row
+    /// marks it, and `recover` reads only unmarked rows there.
     Resend,
 }
 
@@ -65,9 +67,9 @@ struct SkipCount {
 }
 
 impl SkipNotice {
-    /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none. `reason` is appended to the words
-    /// "treated as already sent". This function tolerates a failed count. It must be called outside a transaction, which such a
-    /// failure would abort.
+    /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none.
+    /// `reason` is appended to the words "treated as already sent". This function tolerates a
+    /// failed count. It must be called outside a transaction, which such a failure would abort.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -110,8 +112,8 @@ impl SkipNotice {
             }
             RECOVER.with_args(arguments)
         });
-        // One `resend` covers all tables, from the earliest time on. If any time is unknown, `min` picks that `None`, and
-        // the command resends all rows.
+        // One `resend` covers all tables, from the earliest time on. If any time is unknown, `min`
+        // picks that `None`, and the command resends all rows.
         let resend = resend_start_times
             .into_iter()
             .min()
@@ -131,8 +133,8 @@ impl SkipNotice {
         })
     }
 
-    /// Builds the notice for a relay that adopts a slot which another client has created. It counts all existing rows, because
-    /// it is unknown which of them the slot still holds.
+    /// Builds the notice for a relay that adopts a slot which another client has created. It counts
+    /// all existing rows, because it is unknown which of them the slot still holds.
     pub async fn of_adopted_slot(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -153,7 +155,8 @@ impl fmt::Display for SkipNotice {
 }
 
 impl<'a> SkippedRows<'a> {
-    /// Selects the rows of a new table that meet the SQL `condition`, unless its status column says that they were sent.
+    /// Selects the rows of a new table that meet the SQL `condition`, unless its status column says
+    /// that they were sent.
     pub fn existing(table: &'a Table, condition: &str) -> Self {
         let status_column = StatusColumn::of(table).ok().flatten();
         let is_unmarked =
@@ -172,15 +175,18 @@ impl<'a> SkippedRows<'a> {
         }
     }
 
-    /// Declares that the table is polled by its status column, so that the notice suggests `resend` instead of `recover`.
+    /// Declares that the table is polled by its status column, so that the notice suggests `resend`
+    /// instead of `recover`.
     #[must_use]
     pub fn polled_by_status_column(self) -> Self {
         Self { selector: Selector::Resend, ..self }
     }
 
-    /// Selects the rows that remain to be sent in the state `before`, but are processed in the state `after`.
+    /// Selects the rows that remain to be sent in the state `before`, but are processed in the
+    /// state `after`.
     pub fn between(table: &'a Table, before: &State, after: &State) -> Self {
-        // The rows that are visible in the stored snapshot are processed. An empty snapshot covers no row.
+        // The rows that are visible in the stored snapshot are processed. An empty snapshot covers
+        // no row.
         let selector = match before.progress(table.oid).snapshot {
             _ if before.polled_status_column(table).is_some() => Selector::Resend,
             snapshot if snapshot.is_empty() => Selector::All,
@@ -190,10 +196,12 @@ impl<'a> SkippedRows<'a> {
         Self { table, condition, selector }
     }
 
-    /// Counts the rows and finds the first. Returns `None` if the query fails, as after a timeout or without the privilege.
+    /// Counts the rows and finds the first. Returns `None` if the query fails, as after a timeout
+    /// or without the privilege.
     async fn measure(&self, session: &SqlSession) -> Option<SkipCount> {
         let Self { table, condition, .. } = self;
-        // The minimum is usable only if no value is NULL, because a lower bound would exclude that row.
+        // The minimum is usable only if no value is NULL, because a lower bound would exclude that
+        // row.
         let minimum_sql = |column: Option<String>| {
             column.map_or("NULL".to_owned(), |column| {
                 format!("CASE count({column}) WHEN count(*) THEN min({column}) END")
@@ -237,7 +245,8 @@ fn resend_command(catalog: &Catalog, since: Option<&str>) -> String {
         .tables
         .values()
         .any(|table| table.order_column.is_none() && table.created_at_sql().is_none());
-    // `resend` normally adds the later events of each key, which requires an order. `--only` does without them.
+    // `resend` normally adds the later events of each key, which requires an order. `--only` does
+    // without them.
     if is_unordered && since.is_none() {
         arguments.push("--only");
     }

@@ -1,8 +1,8 @@
-//! Defines a relay's stored state and its transitions, without I/O. They preserve one invariant: a row is unprocessed until
-//! a completed read of its table proves otherwise.
+//! Defines a relay's stored state and its transitions, without I/O. They preserve one invariant: a
+//! row is unprocessed until a completed read of its table proves otherwise.
 //!
-//! A table normally follows the shared progress, which the source advances for all tables at once. A pinned table keeps its
-//! own progress, and the pin's [`Repair`] says which read removes it:
+//! A table normally follows the shared progress, which the source advances for all tables at once.
+//! A pinned table keeps its own progress, and the pin's [`Repair`] says which read removes it:
 //!
 //! | Repair | Read | Transition |
 //! |---|---|---|
@@ -10,9 +10,11 @@
 //! | `Backfill` | A backfill, if it can preserve order | [`State::complete_backfill`] |
 //! | `Requested` | A backfill, even if it cannot | [`State::complete_backfill`] |
 //!
-//! A backfill's *extent*, which its pin stores as `target`, is the measured range of rows that it reads, and a *cursor* says how far a backfill or round has come.
-//! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*.
-//! The state's [`Source`] says whether the relay currently streams from its slot (`Slot`) or reads the tables directly (`Tables`).
+//! A backfill's *extent*, which its pin stores as `target`, is the measured range of rows that it
+//! reads, and a *cursor* says how far a backfill or round has come. After a backfill, the slot may
+//! stream some of the same rows again. That stretch of the stream is the *overlap*. The state's
+//! [`Source`] says whether the relay currently streams from its slot (`Slot`) or reads the tables
+//! directly (`Tables`).
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -118,8 +120,9 @@ impl State {
 
     /// Returns which rows of a table are processed.
     ///
-    /// The shared progress does not apply to a pinned table, nor to one that is polled by its status column (`mark`). That progress claims
-    /// that every row visible in a snapshot was read, whereas polling by a status column reads only the unmarked rows.
+    /// The shared progress does not apply to a pinned table, nor to one that is polled by its
+    /// status column (`mark`). That progress claims that every row visible in a snapshot was
+    /// read, whereas polling by a status column reads only the unmarked rows.
     pub fn progress(&self, oid: u32) -> Progress {
         match self.entry(oid) {
             None => Progress::default(),
@@ -128,10 +131,12 @@ impl State {
         }
     }
 
-    /// Pins a table at its current progress. A backfill under way would not include the newly missed rows, so it starts over.
+    /// Pins a table at its current progress. A backfill under way would not include the newly
+    /// missed rows, so it starts over.
     ///
-    /// If the table is already pinned, it gets the stronger of the two repairs, in the order `Poll < Backfill < Requested`. The first
-    /// reason is kept, unless it was a rename. A rename alone loses no rows, so keeping that reason would hide the new gap.
+    /// If the table is already pinned, it gets the stronger of the two repairs, in the order `Poll
+    /// < Backfill < Requested`. The first reason is kept, unless it was a rename. A rename
+    /// alone loses no rows, so keeping that reason would hide the new gap.
     pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
         if sabotage::active(Fault::NeverPin) {
             return;
@@ -150,7 +155,8 @@ impl State {
         self.drop_cursors(oid);
     }
 
-    /// Pins a table that was renamed to a name that is not configured. An earlier gap keeps its reason.
+    /// Pins a table that was renamed to a name that is not configured. An earlier gap keeps its
+    /// reason.
     fn pin_renamed(&mut self, oid: u32) {
         let is_rename_only = self.pin_of(oid).is_none_or(|pin| pin.is_rename_only);
         self.pin(oid, Repair::Backfill, registry::REASON_RENAMED);
@@ -182,7 +188,8 @@ impl State {
 
     /// Returns the message and the fix that [`Self::set_read_error`] stores.
     pub fn describe_read_error(&self, oid: u32, failure: &Failure) -> (String, String) {
-        // If the read failed on a missing column, add a fix that quotes the table's stored SQL conditions, which may use that column.
+        // If the read failed on a missing column, add a fix that quotes the table's stored SQL
+        // conditions, which may use that column.
         let failure = self.with_undefined_column_fix(oid, failure.clone());
         let fix = failure.known_fix().map_or_else(
             || format!("the relay retries; if this persists, run `{CHECK}`"),
@@ -197,19 +204,22 @@ impl State {
         }
     }
 
-    /// Advances the shared progress. Every table that is not pinned must have been read and settled up to `progress`.
+    /// Advances the shared progress. Every table that is not pinned must have been read and settled
+    /// up to `progress`.
     pub fn advance(&mut self, progress: &Progress) {
         self.checkpoint.progress = self.checkpoint.progress.max(progress);
         self.checkpoint.round = None;
     }
 
-    /// Removes a table's pin. The table must have been read up to `progress`, and the source must deliver everything later.
+    /// Removes a table's pin. The table must have been read up to `progress`, and the source must
+    /// deliver everything later.
     pub fn unpin(&mut self, oid: u32, progress: &Progress) {
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
-            // `partitions` lists the partitions that would inherit the table's progress if they were detached. One may have been
-            // detached before this read, so the new progress is not known to hold for them.
+            // `partitions` lists the partitions that would inherit the table's progress if they
+            // were detached. One may have been detached before this read, so the new
+            // progress is not known to hold for them.
             entry.partitions.clear();
         });
     }
@@ -220,16 +230,19 @@ impl State {
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
-            // The progress alone now says which rows are processed, so forget what polling has recorded: the status column, the
-            // partitions that it has read, and the delivered rows that it could not mark.
+            // The progress alone now says which rows are processed, so forget what polling has
+            // recorded: the status column, the partitions that it has read, and the
+            // delivered rows that it could not mark.
             entry.mark = None;
             entry.partitions.clear();
             entry.unmarked.clear();
 
-            // If another outbox table has become a partition of this one, the pin has `inherited` its progress. That can include a
-            // *baseline*: bounds on column values, by which old rows still count as processed after an update changes their `xmin`.
-            // The pin is about to go, so the table takes the baseline over. That is safe for the other partitions too, because the
-            // backfill has processed every row within those bounds.
+            // If another outbox table has become a partition of this one, the pin has `inherited`
+            // its progress. That can include a *baseline*: bounds on column values, by
+            // which old rows still count as processed after an update changes their `xmin`.
+            // The pin is about to go, so the table takes the baseline over. That is safe for the
+            // other partitions too, because the backfill has processed every row within
+            // those bounds.
             for InheritedProgress { progress, .. } in
                 entry.pin.iter().flat_map(|pin| &pin.inherited)
             {
@@ -238,8 +251,9 @@ impl State {
                 entry.progress = entry.progress.max(&baseline);
             }
 
-            // Rows may have been committed during the backfill. A slot has retained them, so the pin ends. When polling, the shared
-            // progress has moved past them, so the table stays pinned until a round has read them.
+            // Rows may have been committed during the backfill. A slot has retained them, so the
+            // pin ends. When polling, the shared progress has moved past them, so the
+            // table stays pinned until a round has read them.
             entry.pin = (source == Source::Tables)
                 .then(|| Pin::new(Repair::Poll, "its backfill has just ended"));
         });
@@ -248,12 +262,13 @@ impl State {
     /// Switches to a new slot. Rows committed before its `position` must come from the tables.
     pub fn attach_slot(&mut self, position: Lsn) {
         self.pin_all(Repair::Requested, "it may have rows that predate the slot");
-        // If the previous slot ended within an overlap, it may have repeated a key's older events without the newer ones. This schedules
-        // the affected backfills to run again.
+        // If the previous slot ended within an overlap, it may have repeated a key's older events
+        // without the newer ones. This schedules the affected backfills to run again.
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
-        // Parked events are ordered by position, and the backfill gives its events the new position minus 1. They must follow the
-        // polled events, so the new position is at least the old one plus 2.
+        // Parked events are ordered by position, and the backfill gives its events the new position
+        // minus 1. They must follow the polled events, so the new position is at least the
+        // old one plus 2.
         checkpoint.position = position.max(checkpoint.position.plus(2));
         checkpoint.source = Source::Slot;
         checkpoint.round = None;
@@ -265,22 +280,27 @@ impl State {
     pub fn detach_slot(&mut self) {
         let checkpoint = &mut self.checkpoint;
         checkpoint.source = Source::Tables;
-        // These flags say that the slot with the relay's name is still its own, and must be dropped rather than read again.
+        // These flags say that the slot with the relay's name is still its own, and must be dropped
+        // rather than read again.
         checkpoint.owns_slot = true;
         checkpoint.discards_slot = true;
-        // The slot will repeat no more rows. This forgets the completed backfills, and pins the tables whose backfill must run again.
+        // The slot will repeat no more rows. This forgets the completed backfills, and pins the
+        // tables whose backfill must run again.
         self.end_overlap();
     }
 
-    /// Detaches a slot that could not be read to its end, and pins all tables, because they may have rows that it never sent.
+    /// Detaches a slot that could not be read to its end, and pins all tables, because they may
+    /// have rows that it never sent.
     pub fn abandon_slot(&mut self, reason: &str) {
         self.pin_all(Repair::Requested, reason);
-        // As in `attach_slot`, schedule a backfill to run again if the slot has repeated only part of its rows.
+        // As in `attach_slot`, schedule a backfill to run again if the slot has repeated only part
+        // of its rows.
         self.interrupt_overlap();
         self.detach_slot();
     }
 
-    /// Abandons a slot that PostgreSQL has invalidated, and records the time, so that the operator sees it reported as a gap.
+    /// Abandons a slot that PostgreSQL has invalidated, and records the time, so that the operator
+    /// sees it reported as a gap.
     pub fn recover_invalidated_slot(&mut self, wal_end: Lsn, now: Timestamp) {
         self.abandon_slot("PostgreSQL invalidated the slot");
         let checkpoint = &mut self.checkpoint;
@@ -289,13 +309,16 @@ impl State {
         checkpoint.was_invalidated = true;
     }
 
-    /// Returns the position before which the parked events of a table with this `plan` should stay parked during its backfill.
+    /// Returns the position before which the parked events of a table with this `plan` should stay
+    /// parked during its backfill.
     ///
-    /// A backfill normally removes parked events and reads their rows again. But events that came from a slot are in commit order,
-    /// which a backfill cannot reproduce, and if the slot is lost, it will not send them again in that order either.
+    /// A backfill normally removes parked events and reads their rows again. But events that came
+    /// from a slot are in commit order, which a backfill cannot reproduce, and if the slot is
+    /// lost, it will not send them again in that order either.
     ///
-    /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the backfill *repeats keys*, which means
-    /// that it sends the later, processed rows of each key too.
+    /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the
+    /// backfill *repeats keys*, which means that it sends the later, processed rows of each key
+    /// too.
     pub fn parked_kept_before(&self, source: &PostgresConfig, plan: &TablePlan<'_>) -> Option<Lsn> {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;

@@ -1,9 +1,11 @@
-//! Reads a relay's two rows in `pgoutbox.relay`, and decides how much of the state in them can be relied on.
+//! Reads a relay's two rows in `pgoutbox.relay`, and decides how much of the state in them can be
+//! relied on.
 //!
-//! The relay row holds the epoch and the mirror. After a downgrade, a format 1 release updates only this row.
+//! The relay row holds the epoch and the mirror. After a downgrade, a format 1 release updates only
+//! this row.
 //!
-//! The state row holds the current format 2. It reuses the columns, so that an upgrade needs no DDL:
-//! `polled` is the checkpoint, `resend` is the registry, and
+//! The state row holds the current format 2. It reuses the columns, so that an upgrade needs no
+//! DDL: `polled` is the checkpoint, `resend` is the registry, and
 //! `epoch` is the ID of the transaction that wrote the row.
 
 use std::sync::Arc;
@@ -22,11 +24,13 @@ use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
 
-/// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are converted to JSON, because
-/// older formats lack some columns. `$is_original$` is replaced with [`is_original_sql`].
+/// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are
+/// converted to JSON, because older formats lack some columns. `$is_original$` is replaced with
+/// [`is_original_sql`].
 ///
-/// `first` is the relay row and `second` the state row. The query extends `first` with what a [`RelayRow`] needs beyond the columns:
-/// the row's `xmin`, the current snapshot and the slot's position.
+/// `first` is the relay row and `second` the state row. The query extends `first` with what a
+/// [`RelayRow`] needs beyond the columns: the row's `xmin`, the current snapshot and the slot's
+/// position.
 const READ_RELAYS_SQL: &str = "\
 SELECT first || jsonb_build_object(
            'created_at', relay.created_at::text, 'published_at', (first ->> 'published_at')::timestamptz::text,
@@ -44,14 +48,17 @@ LATERAL to_jsonb(relay) AS first, LATERAL to_jsonb(state) AS second
 WHERE relay.slot = coalesce($1, relay.slot) AND relay.slot NOT LIKE '%/state'
 ORDER BY relay.slot";
 
-/// Returns an SQL condition that the state row with the alias `row` was written in this database, by the transaction `writer`.
+/// Returns an SQL condition that the state row with the alias `row` was written in this database,
+/// by the transaction `writer`.
 ///
-/// Normally, the row's `xmin` must equal the lower 32 bits of `writer`. `xmin` survives freezing, VACUUM FULL and `pg_upgrade`, but
-/// not a dump and restore. An online rewrite, as by `pg_repack`, changes it too, so the row is also accepted if all of these hold:
+/// Normally, the row's `xmin` must equal the lower 32 bits of `writer`. `xmin` survives freezing,
+/// VACUUM FULL and `pg_upgrade`, but not a dump and restore. An online rewrite, as by `pg_repack`,
+/// changes it too, so the row is also accepted if all of these hold:
 ///
 /// - `writer` is not in this server's future;
 /// - the row's `xmin` is no later than the table's last rewrite;
-/// - the relay row (`head`) has this server's identifier and, in `home`, the current OID of `pgoutbox.relay`.
+/// - the relay row (`head`) has this server's identifier and, in `home`, the current OID of
+///   `pgoutbox.relay`.
 pub(super) fn is_original_sql(row: &str, writer: &str) -> String {
     format!(
         "({row}.xmin::text::bigint = {writer} & 4294967295
@@ -68,15 +75,18 @@ pub(super) fn is_original_sql(row: &str, writer: &str) -> String {
 pub struct StoredState {
     /// The first row.
     pub row: RelayRow,
-    /// Whether the state was written in this database. If it came from a dump, its OIDs, snapshots and positions mean nothing.
+    /// Whether the state was written in this database. If it came from a dump, its OIDs, snapshots
+    /// and positions mean nothing.
     pub is_trusted: bool,
     /// The system identifier of the connected server.
     pub server_identifier: String,
-    /// The content of the state row, if there is one. It is outdated if an earlier release has run since.
+    /// The content of the state row, if there is one. It is outdated if an earlier release has run
+    /// since.
     pub(super) saved_state: Option<State>,
     /// The ID of the transaction that wrote the state row, if there is one.
     pub(super) writer_xid: Option<i64>,
-    /// The `xmin` of the state row, if there is one. It differs from `writer_xid` if the row was copied or edited.
+    /// The `xmin` of the state row, if there is one. It differs from `writer_xid` if the row was
+    /// copied or edited.
     state_xmin: Option<u32>,
 }
 
@@ -99,7 +109,8 @@ struct JoinedRows {
     is_original: bool,
 }
 
-/// The fields that can be read in any format: the relay row's `slot`, and the checkpoint's format `version`.
+/// The fields that can be read in any format: the relay row's `slot`, and the checkpoint's format
+/// `version`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Header {
@@ -112,7 +123,8 @@ impl StoredState {
         Ok(Self::select(session, Some(slot)).await?.pop())
     }
 
-    /// Reads every relay of the database. Fails if one has a newer format, because its progress is then unknown.
+    /// Reads every relay of the database. Fails if one has a newer format, because its progress is
+    /// then unknown.
     pub async fn all(session: &SqlSession) -> Result<Vec<Self>, Failure> {
         Self::select(session, /* slot */ None).await
     }
@@ -136,19 +148,22 @@ impl StoredState {
         self.row.created_at.is_some()
     }
 
-    /// Returns the content of the state row, unless a format 1 release has run since it was written. Such a release raises
-    /// the relay row's epoch, but not the copy of the epoch in the checkpoint.
+    /// Returns the content of the state row, unless a format 1 release has run since it was
+    /// written. Such a release raises the relay row's epoch, but not the copy of the epoch in
+    /// the checkpoint.
     pub fn current_state(&self) -> Option<&State> {
         self.saved_state.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
     }
 
-    /// Returns the state to use for the tables of `catalog`, whichever format was written last. Untrusted state loses its
-    /// progress. `config` is the relay's configuration, if it is known.
+    /// Returns the state to use for the tables of `catalog`, whichever format was written last.
+    /// Untrusted state loses its progress. `config` is the relay's configuration, if it is
+    /// known.
     pub fn effective_state(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
         let state = self.state_assuming_trusted(catalog, config);
         let mut state = if self.is_trusted { state } else { state.for_logical_copy(catalog) };
 
-        // A status column that was renamed since the relay last ran still says which rows are processed.
+        // A status column that was renamed since the relay last ran still says which rows are
+        // processed.
         for table in catalog.tables.values() {
             if let Some(stored) = state.entry(table.oid).and_then(|entry| entry.mark.as_ref())
                 && !table.has_column(&stored.column)
@@ -173,8 +188,9 @@ impl StoredState {
         let mut state = self.row.import(catalog, config);
         let Some(before_downgrade) = &self.saved_state else { return state };
 
-        // A format 1 release has run after a downgrade. It forgets the tables that it does not read, so the result starts from the
-        // registry before the downgrade, with every table pinned.
+        // A format 1 release has run after a downgrade. It forgets the tables that it does not
+        // read, so the result starts from the registry before the downgrade, with every
+        // table pinned.
         let imported =
             std::mem::replace(&mut state.registry, Arc::clone(&before_downgrade.registry));
         let mut all_pinned = before_downgrade.clone();
@@ -182,29 +198,34 @@ impl StoredState {
         let tables = &mut state.registry_mut().tables;
         tables.clone_from(&all_pinned.registry.tables);
 
-        // The tables that the earlier release did read get their imported entries instead. A table that was pinned before the
-        // downgrade stays pinned, because format 1 does not record whether its missed rows were sent.
+        // The tables that the earlier release did read get their imported entries instead. A table
+        // that was pinned before the downgrade stays pinned, because format 1 does not
+        // record whether its missed rows were sent.
         for (oid, entry) in &imported.tables {
             if before_downgrade.pin_of(*oid).is_some() {
                 continue;
             }
-            // `filter` is the SQL condition for the rows that are this relay's events. `name` is the table name under which its events
-            // are parked, so the stored one is kept even if the table has been renamed since.
+            // `filter` is the SQL condition for the rows that are this relay's events. `name` is
+            // the table name under which its events are parked, so the stored one is
+            // kept even if the table has been renamed since.
             let stored_entry = before_downgrade.entry(*oid).unwrap_or(entry);
             let with_filter = if entry.filter.is_some() { entry } else { stored_entry };
             let filter = with_filter.filter.clone();
             let filter_columns = with_filter.filter_columns.clone();
             let name = stored_entry.name.clone();
 
-            // A table that was configured but had no entry yet still needed its first backfill, which the earlier release did not run.
-            // It gets no entry, so that it still counts as new. `matches` tests the name against the tables that were configured then.
+            // A table that was configured but had no entry yet still needed its first backfill,
+            // which the earlier release did not run. It gets no entry, so that it still
+            // counts as new. `matches` tests the name against the tables that were configured then.
             if before_downgrade.entry(*oid).is_none() && before_downgrade.registry.matches(&name) {
                 continue;
             }
 
-            // The mirror has only the oldest progress of all tables, so use the table's progress from before the downgrade if that is
-            // later. The exception is an unfinished read of the earlier release, which the import marks as `Repair::Requested`. An
-            // operator may have asked that read to send older rows again, so its progress must not move forward.
+            // The mirror has only the oldest progress of all tables, so use the table's progress
+            // from before the downgrade if that is later. The exception is an
+            // unfinished read of the earlier release, which the import marks as
+            // `Repair::Requested`. An operator may have asked that read to send older
+            // rows again, so its progress must not move forward.
             let has_unfinished_read =
                 entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
             let progress = if has_unfinished_read {
@@ -223,7 +244,8 @@ impl StoredState {
         state
     }
 
-    /// Returns the OIDs of the tables in the state row, and of those in the mirror if a format 1 release wrote last.
+    /// Returns the OIDs of the tables in the state row, and of those in the mirror if a format 1
+    /// release wrote last.
     pub fn table_oids(&self) -> Vec<u32> {
         let mut oids = self.saved_state.as_ref().map(State::table_oids).unwrap_or_default();
         if self.current_state().is_none() {
@@ -238,13 +260,15 @@ impl StoredState {
         self.current_state().map_or(mirrored, |state| state.checkpoint.source)
     }
 
-    /// Whether the server has another system identifier than the stored one, after `pg_upgrade` or in a logical copy.
+    /// Whether the server has another system identifier than the stored one, after `pg_upgrade` or
+    /// in a logical copy.
     pub fn has_new_system_identifier(&self) -> bool {
         self.row.system_identifier != self.server_identifier
     }
 
-    /// Whether the stored progress provably comes from another server, and covers transaction IDs that this one assigns to new
-    /// events. Trusting it would skip those events. The result is `false` after `pg_upgrade`, which preserves transaction IDs.
+    /// Whether the stored progress provably comes from another server, and covers transaction IDs
+    /// that this one assigns to new events. Trusting it would skip those events. The result is
+    /// `false` after `pg_upgrade`, which preserves transaction IDs.
     pub fn has_foreign_progress(&self, catalog: &Catalog, config: &PostgresConfig) -> bool {
         if self.is_trusted {
             return false;
@@ -260,8 +284,9 @@ impl StoredState {
             return true;
         }
 
-        // The server may have caught up with the snapshot by now, but the state row's `xmin` still shows where it was when the row
-        // was copied. A manual edit can also have a lower ID than the relay's last write, if its transaction began first. It
+        // The server may have caught up with the snapshot by now, but the state row's `xmin` still
+        // shows where it was when the row was copied. A manual edit can also have a lower
+        // ID than the relay's last write, if its transaction began first. It
         // committed after that write, however, so the snapshot does not see it.
         let Some((xmin, writer_xid)) = self.state_xmin.zip(self.writer_xid) else { return false };
         let local_xid = now.widen_xid(xmin);
@@ -287,17 +312,20 @@ impl JoinedRows {
                 registry: Arc::new(serde_json::from_str(registry.get()).map_err(invalid)?),
             });
         }
-        // If the epoch has gone back to 0, the relay row was deleted and created again. The state row is then a previous relay's.
+        // If the epoch has gone back to 0, the relay row was deleted and created again. The state
+        // row is then a previous relay's.
         saved_state.take_if(|state| {
             row.epoch == 0 && state.checkpoint.epoch.is_some_and(|epoch| epoch > 0)
         });
 
-        // Without a state row, there is no writer to verify, so only the system identifier is compared.
+        // Without a state row, there is no writer to verify, so only the system identifier is
+        // compared.
         let is_original = match saved_state {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
-        // `State::is_trusted` only passes its argument through. It exists so that a sabotage can make the relay trust a restored copy.
+        // `State::is_trusted` only passes its argument through. It exists so that a sabotage can
+        // make the relay trust a restored copy.
         let is_trusted = State::is_trusted(is_original && self.is_home);
         Ok(StoredState {
             row,
@@ -310,7 +338,8 @@ impl JoinedRows {
     }
 }
 
-/// Returns the snapshots that define the processed rows, now or when an unfinished poll or backfill ends.
+/// Returns the snapshots that define the processed rows, now or when an unfinished poll or backfill
+/// ends.
 fn progress_snapshots(state: &State) -> Vec<&PgSnapshot> {
     let mut snapshots = vec![&state.checkpoint.progress.snapshot];
     if let Some(round) = &state.checkpoint.round {

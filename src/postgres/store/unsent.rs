@@ -1,8 +1,9 @@
-//! Counts a relay's unprocessed rows when its slot cannot deliver them, and words the failures and fixes that lead the operator
-//! to `pgoutbox recover`. The messages say *published* for processed.
+//! Counts a relay's unprocessed rows when its slot cannot deliver them, and words the failures and
+//! fixes that lead the operator to `pgoutbox recover`. The messages say *published* for processed.
 //!
-//! A row is *unsendable* if PostgreSQL fails when it sends the row to a client, for example because a value cannot be converted
-//! to UTF-8. Such a row stops the stream, and `recover --without ID` excludes it from the backfill.
+//! A row is *unsendable* if PostgreSQL fails when it sends the row to a client, for example because
+//! a value cannot be converted to UTF-8. Such a row stops the stream, and `recover --without ID`
+//! excludes it from the backfill.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,12 +40,14 @@ pub struct UnprocessedRows {
     mode: SourceMode,
     /// The number of rows, or the reason why they could not be counted.
     count: Result<u64, String>,
-    /// A description of the rows, such as `committed after …`, if the same one applies to all tables.
+    /// A description of the rows, such as `committed after …`, if the same one applies to all
+    /// tables.
     extent: Option<String>,
 }
 
 impl UnprocessedRows {
-    /// Counts the unprocessed rows of all configured tables. Without stored state (`view`), that is every row.
+    /// Counts the unprocessed rows of all configured tables. Without stored state (`view`), that is
+    /// every row.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -60,16 +63,19 @@ impl UnprocessedRows {
         Ok(Self::count_in(session, source, &state, tables.into_values().collect()).await)
     }
 
-    /// Counts the unprocessed rows of `tables`. If that fails, the result reports an unknown number.
+    /// Counts the unprocessed rows of `tables`. If that fails, the result reports an unknown
+    /// number.
     pub async fn count_in(
         session: &SqlSession,
         source: &PostgresConfig,
         state: &State,
         tables: Vec<Arc<Table>>,
     ) -> Self {
-        // A table's processed rows are normally those that one snapshot sees. `all_snapshots` returns whether every table has such a
-        // snapshot, and `test` holds for it. A table has none if it is polled by its status column. It also has none if some of its
-        // partitions used to be separate outbox tables and still have their own progress, which the table's pin lists as `inherited`.
+        // A table's processed rows are normally those that one snapshot sees. `all_snapshots`
+        // returns whether every table has such a snapshot, and `test` holds for it. A table
+        // has none if it is polled by its status column. It also has none if some of its
+        // partitions used to be separate outbox tables and still have their own progress, which the
+        // table's pin lists as `inherited`.
         let all_snapshots = |test: &dyn Fn(&PgSnapshot) -> bool| {
             tables.iter().all(|table| {
                 let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
@@ -78,8 +84,9 @@ impl UnprocessedRows {
                     && test(&state.progress(table.oid).snapshot)
             })
         };
-        // The checkpoint has the snapshot that the unpinned tables share, and `at` is the time at which it was taken. An empty snapshot
-        // sees no rows, and a snapshot `covers` another if it sees every transaction that the other sees.
+        // The checkpoint has the snapshot that the unpinned tables share, and `at` is the time at
+        // which it was taken. An empty snapshot sees no rows, and a snapshot `covers`
+        // another if it sees every transaction that the other sees.
         let checkpoint_snapshot = &state.checkpoint.progress.snapshot;
         let extent = if all_snapshots(&PgSnapshot::is_empty) {
             Some("all existing rows".to_owned())
@@ -91,7 +98,8 @@ impl UnprocessedRows {
             None
         };
 
-        // `pending_sql` is like `unprocessed_sql`, but leaves out the rows that an unfinished backfill or poll has already settled.
+        // `pending_sql` is like `unprocessed_sql`, but leaves out the rows that an unfinished
+        // backfill or poll has already settled.
         let tables: Vec<_> = tables
             .iter()
             .map(|table| (Arc::clone(table), state.pending_sql(table).to_string()))
@@ -117,7 +125,8 @@ impl UnprocessedRows {
         self.count.as_ref().map_or("an unknown number of rows".to_owned(), |it| counted(*it, "row"))
     }
 
-    /// Returns a warning about lost logical messages to append to a fix. It is empty if the relay reads none.
+    /// Returns a warning about lost logical messages to append to a fix. It is empty if the relay
+    /// reads none.
     fn lost_messages_warning(&self) -> &'static str {
         match self.has_messages {
             true => {
@@ -128,7 +137,8 @@ impl UnprocessedRows {
         }
     }
 
-    /// Describes the events that a backfill cannot recover. Returns `None` if the relay reads neither tables nor messages.
+    /// Describes the events that a backfill cannot recover. Returns `None` if the relay reads
+    /// neither tables nor messages.
     pub fn describe_unrecoverable(&self) -> Option<String> {
         let messages = match self.has_messages {
             true => {
@@ -141,7 +151,8 @@ impl UnprocessedRows {
             .then(|| format!("any rows that were deleted before they were published{messages}"))
     }
 
-    /// Returns the fix for a relay that cannot continue from its position: `recover`, which backfills from the stored progress.
+    /// Returns the fix for a relay that cannot continue from its position: `recover`, which
+    /// backfills from the stored progress.
     pub fn fix(&self) -> String {
         let source = if self.mode == SourceMode::Wal { "on a new slot" } else { "polling" };
         format!(
@@ -150,8 +161,9 @@ impl UnprocessedRows {
         )
     }
 
-    /// Builds the failure to report after a session has ended with `cause` at an unsendable row. The fix excludes further such
-    /// rows too, because the recovery would otherwise stop at the next one. `Err` means that the search failed.
+    /// Builds the failure to report after a session has ended with `cause` at an unsendable row.
+    /// The fix excludes further such rows too, because the recovery would otherwise stop at the
+    /// next one. `Err` means that the search failed.
     pub async fn unsendable_row_failure(
         &self,
         session: &SqlSession,
@@ -182,7 +194,8 @@ impl UnprocessedRows {
     }
 }
 
-/// Formats a sentence such as `12 rows are not known to be published (committed after 2026-12-17 …)`.
+/// Formats a sentence such as `12 rows are not known to be published (committed after 2026-12-17
+/// …)`.
 impl fmt::Display for UnprocessedRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.count {
@@ -199,7 +212,8 @@ impl fmt::Display for UnprocessedRows {
     }
 }
 
-/// Counts the rows that meet the SQL `condition`, up to `limit`. Fails after 5 seconds, or if row-level security would hide rows.
+/// Counts the rows that meet the SQL `condition`, up to `limit`. Fails after 5 seconds, or if
+/// row-level security would hide rows.
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,
@@ -216,10 +230,11 @@ pub async fn count_rows(
     Ok(rows)
 }
 
-/// Returns the OIDs of the tables that `recover --without id` refers to, which have an unprocessed row with that ID.
+/// Returns the OIDs of the tables that `recover --without id` refers to, which have an unprocessed
+/// row with that ID.
 ///
-/// Several tables can have a row with that ID. If any of these rows is unsendable, only the tables with such a row are returned.
-/// Otherwise, a match in more than one table is an error.
+/// Several tables can have a row with that ID. If any of these rows is unsendable, only the tables
+/// with such a row are returned. Otherwise, a match in more than one table is an error.
 pub async fn tables_with_event(
     session: &SqlSession,
     view: &RelayView,
@@ -258,8 +273,8 @@ pub async fn tables_with_event(
     }
 }
 
-/// Returns the ID of the first unsendable row that meets `condition`. It reads whole rows until the server fails, and then
-/// selects only the ID at that offset.
+/// Returns the ID of the first unsendable row that meets `condition`. It reads whole rows until the
+/// server fails, and then selects only the ID at that offset.
 async fn first_unsendable(
     session: &SqlSession,
     table: &Table,
@@ -280,8 +295,8 @@ async fn first_unsendable(
     Ok(session.query_opt(&context, &sql, &[]).await?.and_then(|row| row.get(0)))
 }
 
-/// Returns the failure to report if the stream says that the publication does not exist, although the catalog has it.
-/// That happens if it was created after the slot's position.
+/// Returns the failure to report if the stream says that the publication does not exist, although
+/// the catalog has it. That happens if it was created after the slot's position.
 pub fn publication_newer_than_slot(
     publication: &str,
     slot: &str,

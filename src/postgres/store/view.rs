@@ -1,5 +1,5 @@
-//! Reads a relay's stored state together with its tables and its slot, and reconciles them in memory. Commands and a starting
-//! session thus see the same state. Nothing is written here.
+//! Reads a relay's stored state together with its tables and its slot, and reconciles them in
+//! memory. Commands and a starting session thus see the same state. Nothing is written here.
 
 use super::StoredState;
 use super::state::{Repair, State};
@@ -15,16 +15,19 @@ use crate::primitives::timestamp::Timestamp;
 pub struct RelayView {
     /// The state as it is stored in `pgoutbox.relay`.
     pub stored: StoredState,
-    /// The current descriptions of the configured tables, and of those that the stored state lists.
+    /// The current descriptions of the configured tables, and of those that the stored state
+    /// lists.
     pub catalog: Catalog,
     /// The `pgoutput` slot with the relay's name in this database, if there is one.
     pub slot: Option<SlotInfo>,
-    /// The stored state, plus the tables and pins that a relay with this configuration would add when it starts.
+    /// The stored state, plus the tables and pins that a relay with this configuration would add
+    /// when it starts.
     pub state: State,
 }
 
 impl RelayView {
-    /// Reads the view of the relay that `source` configures. Returns `None` if it has no stored state.
+    /// Reads the view of the relay that `source` configures. Returns `None` if it has no stored
+    /// state.
     pub async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -32,19 +35,22 @@ impl RelayView {
         Self::read_with(session, source, &CatalogCache::default()).await
     }
 
-    /// Like [`Self::read`], but takes the descriptions of the tables from `catalog_cache` if it has them.
+    /// Like [`Self::read`], but takes the descriptions of the tables from `catalog_cache` if it has
+    /// them.
     pub async fn read_with(
         session: &SqlSession,
         source: &PostgresConfig,
         catalog_cache: &CatalogCache,
     ) -> Result<Option<Self>, Failure> {
         let Some(name) = &source.slot else { return Ok(None) };
-        // The slot is read before the state, because a running relay stores a position before it confirms it. In the other order,
-        // the slot could be ahead of the state, as if another client had advanced it.
+        // The slot is read before the state, because a running relay stores a position before it
+        // confirms it. In the other order, the slot could be ahead of the state, as if
+        // another client had advanced it.
         let slot = slot::describe(session, name).await?.filter(SlotInfo::is_local_pgoutput);
         let Some(stored) = StoredState::read(session, name).await? else { return Ok(None) };
         let catalog = catalog_cache.read(session, source, stored.table_oids()).await?;
-        // The effective state is the stored one in the current format, and without its progress if it was restored from a dump.
+        // The effective state is the stored one in the current format, and without its progress if
+        // it was restored from a dump.
         let mut view =
             Self { state: stored.effective_state(&catalog, Some(source)), stored, catalog, slot };
         view.reconcile(source);
@@ -58,20 +64,24 @@ impl RelayView {
             .ok_or_else(|| no_relay_failure(source.slot.as_deref().unwrap_or_default()))
     }
 
-    /// Uses the stored progress although it appears to come from a dump, in which case it is normally discarded.
+    /// Uses the stored progress although it appears to come from a dump, in which case it is
+    /// normally discarded.
     pub fn trust_stored_state(&mut self, source: &PostgresConfig) {
         self.stored.is_trusted = true;
         self.state = self.stored.effective_state(&self.catalog, Some(source));
         self.reconcile(source);
     }
 
-    /// Pins all tables if a pgoutbox release with the older storage format ran last and did not stop cleanly. The state that it left
-    /// cannot show whether the slot was recreated since, so rows may have been missed.
+    /// Pins all tables if a pgoutbox release with the older storage format ran last and did not
+    /// stop cleanly. The state that it left cannot show whether the slot was recreated since,
+    /// so rows may have been missed.
     ///
-    /// Call this only when taking the relay over. While the older release is still running, its state looks just as it does after a crash.
+    /// Call this only when taking the relay over. While the older release is still running, its
+    /// state looks just as it does after a crash.
     pub fn pin_after_unclean_legacy_stop(&mut self) {
-        // `current_state` is `None` if the older release wrote the state last. That release stores an upper limit for the slot's position,
-        // and a recreated slot is recognized by being beyond the limit. `may_hide_recreated_slot` is true if the limit is too far ahead
+        // `current_state` is `None` if the older release wrote the state last. That release stores
+        // an upper limit for the slot's position, and a recreated slot is recognized by
+        // being beyond the limit. `may_hide_recreated_slot` is true if the limit is too far ahead
         // for this test to work, as it is after a crash.
         if self.stored.current_state().is_none() && self.stored.row.may_hide_recreated_slot() {
             self.state.pin_all(Repair::Backfill, "an earlier release did not stop cleanly");
@@ -82,7 +92,8 @@ impl RelayView {
         self.slot.as_ref().is_some_and(|slot| !slot.is_lost())
     }
 
-    /// Pins the tables whose rows may have been missed because the slot, the catalog or the configuration has changed.
+    /// Pins the tables whose rows may have been missed because the slot, the catalog or the
+    /// configuration has changed.
     fn reconcile(&mut self, source: &PostgresConfig) {
         if let Some(slot) = &self.slot {
             // `pg_upgrade` changes the system identifier, and recreates the slot.

@@ -1,13 +1,15 @@
-//! Implements the relay's store for PostgreSQL: a background task that reads and writes `pgoutbox.parked` and stores receipts.
-//! It runs one job after the other, so that the relay never waits for the database.
+//! Implements the relay's store for PostgreSQL: a background task that reads and writes
+//! `pgoutbox.parked` and stores receipts. It runs one job after the other, so that the relay never
+//! waits for the database.
 //!
-//! Between jobs, it tells the relay when its writes have become [durable](super::durability), so that they would survive a failover.
+//! Between jobs, it tells the relay when its writes have become [durable](super::durability), so
+//! that they would survive a failover.
 //!
 //! The answer `Fenced` ends the session: either another session has taken the relay
 //! over, or this one can no longer tell what is stored.
 //!
-//! The connection is opened by the first job. If receipts are stored, it stays open, because a server that has reached
-//! `max_connections` would not provide another.
+//! The connection is opened by the first job. If receipts are stored, it stays open, because a
+//! server that has reached `max_connections` would not provide another.
 
 use std::time::Duration;
 
@@ -38,7 +40,8 @@ const RETRY_BACKOFF: BackoffPolicy =
 /// The total size of the events that one job loads. A single event may exceed it.
 const MAX_LOAD_BYTES: usize = 4 << 20;
 
-/// Reads the summary of the stored events that a session starts with. `position` is where its source begins.
+/// Reads the summary of the stored events that a session starts with. `position` is where its
+/// source begins.
 pub async fn read_content(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -50,13 +53,15 @@ pub async fn read_content(
         totals: parked::totals(session, slot).await?,
         // These are the stored events that the source may deliver again.
         kept: parked::settled_since(session, slot, position).await?,
-        // An earlier write may not be durable yet. For a streaming relay, this barrier is the current end of the WAL, which covers them all.
+        // An earlier write may not be durable yet. For a streaming relay, this barrier is the
+        // current end of the WAL, which covers them all.
         barrier: Some(holder.barrier(session).await?.into()),
         ..StoreContent::default()
     })
 }
 
-/// Starts the worker for a session that begins at `position` with `content`. `receipts` is `None` if it stores no receipts.
+/// Starts the worker for a session that begins at `position` with `content`. `receipts` is `None`
+/// if it stores no receipts.
 pub fn start(
     connector: &Connector,
     source: PostgresConfig,
@@ -116,7 +121,8 @@ impl StoreWorker {
         let Some(check_at) = self.durability.due_at() else {
             return self.next_job(jobs).await.map(Task::Job);
         };
-        // A check that is due goes first, because another job is always waiting while the relay works off a backlog.
+        // A check that is due goes first, because another job is always waiting while the relay
+        // works off a backlog.
         if check_at <= Instant::now() {
             return Some(Task::CheckDurability);
         }
@@ -126,10 +132,12 @@ impl StoreWorker {
         }
     }
 
-    /// Asks the server which writes are durable, and returns an answer if there are new ones. A failure is only logged, because
-    /// the relay also learns this when its stream passes their barriers.
+    /// Asks the server which writes are durable, and returns an answer if there are new ones. A
+    /// failure is only logged, because the relay also learns this when its stream passes their
+    /// barriers.
     async fn check_durability(&mut self) -> Option<StoreAnswer> {
-        // `server_run` identifies the server as it was running when the session began, so that the check detects a restart or failover.
+        // `server_run` identifies the server as it was running when the session began, so that the
+        // check detects a restart or failover.
         let checked =
             async { durable_position(self.session.get().await?, &self.holder.server_run).await };
         let found = checked.await.unwrap_or_else(|failure| {
@@ -139,7 +147,8 @@ impl StoreWorker {
         self.durability.on_checked(found).map(StoreAnswer::Durable)
     }
 
-    /// Waits for the next job, and meanwhile renews or closes the idle connection. Returns `None` once the session has ended.
+    /// Waits for the next job, and meanwhile renews or closes the idle connection. Returns `None`
+    /// once the session has ended.
     async fn next_job(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<StoreJob> {
         // There is a renewal time only while the connection is open.
         while let Some(renew_at) = self.session.renew_at() {
@@ -215,8 +224,9 @@ impl StoreWorker {
         Some(answer)
     }
 
-    /// Parks `events`, and retries until it is certain whether they are stored. If they were stored without the relay knowing, a
-    /// later session would send them after newer events of their keys.
+    /// Parks `events`, and retries until it is certain whether they are stored. If they were stored
+    /// without the relay knowing, a later session would send them after newer events of their
+    /// keys.
     async fn park(&mut self, events: &[ParkedEvent]) -> StoreAnswer {
         sabotage::abort_if_active(Fault::DieBeforeParking);
         let mut tries = 0;
@@ -230,12 +240,14 @@ impl StoreWorker {
                     sleep(RETRY_BACKOFF.jittered_delay(tries)).await;
                     tries += 1;
                 }
-                // An earlier attempt may have committed. `Fenced` ends the session, and the next one reads what the table has.
+                // An earlier attempt may have committed. `Fenced` ends the session, and the next
+                // one reads what the table has.
                 Err(failure) if tries > 0 => return StoreAnswer::Fenced(failure),
                 parked => {
                     sabotage::abort_if_active(Fault::DieAfterParking);
                     return StoreAnswer::Parked(parked.map(|ParkedWrite { barrier, missing }| {
-                        // `missing` has the places of the events that could not be stored, and so remain unsettled.
+                        // `missing` has the places of the events that could not be stored, and so
+                        // remain unsettled.
                         ParkOutcome { missing, barrier: Some(barrier.into()) }
                     }));
                 }
@@ -243,18 +255,20 @@ impl StoreWorker {
         }
     }
 
-    /// Takes the events at `places` out of their queues: those in `dead` become dead letters, and the others, which were
-    /// delivered, are deleted.
+    /// Takes the events at `places` out of their queues: those in `dead` become dead letters, and
+    /// the others, which were delivered, are deleted.
     ///
-    /// It retries until it succeeds or is fenced. The later events of their keys wait for this, because an event that stayed
-    /// stored would be sent again after them.
+    /// It retries until it succeeds or is fenced. The later events of their keys wait for this,
+    /// because an event that stayed stored would be sent again after them.
     async fn remove(&mut self, places: &[Place], dead: &[(Place, Refusal)]) -> StoreAnswer {
         let is_delivered = |place: &Place| dead.iter().all(|(dead_place, _)| dead_place != place);
         let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
         let delivered_count = delivered.len();
-        // Removing a key's parked events returns the key to live delivery, which is what `Return` means in these fault names.
+        // Removing a key's parked events returns the key to live delivery, which is what `Return`
+        // means in these fault names.
         sabotage::abort_if_active(Fault::DieBeforeReturn);
-        // This sabotage reports the removal without performing it, so that a key's later events are sent too early.
+        // This sabotage reports the removal without performing it, so that a key's later events are
+        // sent too early.
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: delivered_count, barrier: None };
         }
@@ -265,11 +279,13 @@ impl StoreWorker {
             let removed = async {
                 let session = self.session.get().await?;
                 if let Some(writer) = &self.receipts {
-                    // The audit accepts a row in `pgoutbox.parked` in place of a receipt. If receipts were recently lost, this call
-                    // therefore exempts the events from the audit before their rows disappear.
+                    // The audit accepts a row in `pgoutbox.parked` in place of a receipt. If
+                    // receipts were recently lost, this call therefore exempts
+                    // the events from the audit before their rows disappear.
                     writer.before_removal(session, places).await?;
                 }
-                // Dead letters come first. Otherwise a crash could leave them queued, to be retried after later events were delivered.
+                // Dead letters come first. Otherwise a crash could leave them queued, to be retried
+                // after later events were delivered.
                 for (place, refusal) in dead {
                     parked::make_dead_letter(session, &holder, *place, refusal).await?;
                 }
@@ -279,7 +295,8 @@ impl StoreWorker {
                 Ok(position) => {
                     sabotage::abort_if_active(Fault::DieAfterReturn);
                     if let Some(writer) = &mut self.receipts {
-                        // Count this removal, because only the first two after a loss of receipts need the exemption above.
+                        // Count this removal, because only the first two after a loss of receipts
+                        // need the exemption above.
                         writer.after_removal();
                     }
                     return StoreAnswer::Removed {
@@ -302,8 +319,8 @@ impl StoreWorker {
         }
     }
 
-    /// Applies an operator's request. Returns the places of the skipped events or of the heads of the queues to retry, and the
-    /// store's content afterwards.
+    /// Applies an operator's request. Returns the places of the skipped events or of the heads of
+    /// the queues to retry, and the store's content afterwards.
     async fn apply_request(
         &mut self,
         request: ParkedRequest,
@@ -341,17 +358,20 @@ fn barrier_of(answer: &StoreAnswer) -> Option<Position> {
     }
 }
 
-/// Returns the content's barrier if the relay will wait for it. It does so only for the stored events that the source may
-/// deliver again, which `kept` lists.
+/// Returns the content's barrier if the relay will wait for it. It does so only for the stored
+/// events that the source may deliver again, which `kept` lists.
 fn awaited_barrier(content: &StoreContent) -> Option<Position> {
     if content.kept.is_empty() { None } else { content.barrier }
 }
 
-/// Whether the write certainly had no effect: the server reported an error other than the end of the connection.
+/// Whether the write certainly had no effect: the server reported an error other than the end of
+/// the connection.
 fn is_certainly_rolled_back(failure: &Failure) -> bool {
-    // SQLSTATE class 08 is "connection exception", and 57 is "operator intervention", such as a shutdown.
+    // SQLSTATE class 08 is "connection exception", and 57 is "operator intervention", such as a
+    // shutdown.
     let ends_connection = |code: &str| code.starts_with("08") || code.starts_with("57");
-    // A statement timeout is in class 57 too, but was rolled back. A retry may time out again, so it must be reported.
+    // A statement timeout is in class 57 too, but was rolled back. A retry may time out again, so
+    // it must be reported.
     failure.error_code().is_some_and(|code| code == CANCELED || !ends_connection(code))
 }
 

@@ -1,11 +1,14 @@
-//! Writes a relay's two rows in `pgoutbox.relay`, for the running relay and for commands such as `init` and `recover`.
+//! Writes a relay's two rows in `pgoutbox.relay`, for the running relay and for commands such as
+//! `init` and `recover`.
 //!
 //! The relay row holds the epoch, the lease and the mirror.
 //!
 //! The state row holds the state in the current format. It reuses the columns, so that an upgrade
-//! needs no DDL: `polled` is the checkpoint, `resend` is the registry, and `epoch` is the ID of the transaction that wrote the row.
+//! needs no DDL: `polled` is the checkpoint, `resend` is the registry, and `epoch` is the ID of the
+//! transaction that wrote the row.
 //!
-//! The state is written only if the epoch is the expected one, and the server has neither restarted nor failed over.
+//! The state is written only if the epoch is the expected one, and the server has neither restarted
+//! nor failed over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,21 +41,23 @@ const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 
 const LOCK_RELAY_ROW: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
-/// Inserts the relay row. It sets only the columns that even the oldest version of the table (format 0) has.
-/// The timeline is informational, and is 1 until the relay first streams. `created_at` is set only if the relay created the slot (`$3`).
+/// Inserts the relay row. It sets only the columns that even the oldest version of the table
+/// (format 0) has. The timeline is informational, and is 1 until the relay first streams.
+/// `created_at` is set only if the relay created the slot (`$3`).
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
 SELECT $1, system_identifier::text, 1, $2::text::pg_lsn, CASE WHEN $3 THEN now() END FROM pg_control_system()
 ON CONFLICT DO NOTHING RETURNING slot";
 
-/// Inserts the state row. Its system identifier is empty, so a format 1 release takes the row for a relay of another server,
-/// with unknown progress. That release's retention therefore deletes no outbox rows that this relay may still need.
+/// Inserts the state row. Its system identifier is empty, so a format 1 release takes the row for a
+/// relay of another server, with unknown progress. That release's retention therefore deletes no
+/// outbox rows that this relay may still need.
 const CREATE_STATE: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
 
-/// Records the server's identifier and, in `home`, the OID of `pgoutbox.relay`, so that a restored dump is recognized.
-/// A restore creates the table anew, with another OID.
+/// Records the server's identifier and, in `home`, the OID of `pgoutbox.relay`, so that a restored
+/// dump is recognized. A restore creates the table anew, with another OID.
 const BIND_TO_SERVER: &str = "\
 UPDATE pgoutbox.relay
 SET system_identifier = (SELECT system_identifier::text FROM pg_control_system()), home = tableoid
@@ -60,16 +65,20 @@ WHERE slot = $1";
 
 /// Writes the state in three steps, each of which runs only if the one before it found its row:
 ///
-/// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before the state row.
-/// 2. `state` updates the state row. If the transaction ID `$3` is given, that transaction must have written the row last.
+/// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before
+///    the state row.
+/// 2. `state` updates the state row. If the transaction ID `$3` is given, that transaction must
+///    have written the row last.
 /// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
 ///
-/// The mirror consists of a snapshot (`published_to`), its time (`published_at`), a summary of how each table is published
-/// (`published_of`) and the polling state (`polled`). `slot_limit`, format 1's bound on the slot's position, is not maintained.
-/// The lease is `held_by` and `held_until`. The final `set_config` has the same effect as [`LOCAL_COMMIT`].
+/// The mirror consists of a snapshot (`published_to`), its time (`published_at`), a summary of how
+/// each table is published (`published_of`) and the polling state (`polled`). `slot_limit`, format
+/// 1's bound on the slot's position, is not maintained. The lease is `held_by` and `held_until`.
+/// The final `set_config` has the same effect as [`LOCAL_COMMIT`].
 ///
-/// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the server has neither restarted nor
-/// failed over, and `$is_original$` with a condition that the state row was not restored from a dump.
+/// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the
+/// server has neither restarted nor failed over, and `$is_original$` with a condition that the
+/// state row was not restored from a dump.
 const WRITE_STATE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
@@ -94,23 +103,27 @@ pub(super) struct StateWrite<'a> {
     pub(super) slot: &'a str,
     /// The epoch that the relay row must still have.
     pub(super) epoch: i64,
-    /// The run of the server from which the state was read. Nothing is written after a restart or failover.
+    /// The run of the server from which the state was read. Nothing is written after a restart or
+    /// failover.
     pub(super) server_run: &'a ServerRun,
-    /// The ID of the transaction that must have written the state row last. `None` skips this check, for a caller that
-    /// holds the row lock.
+    /// The ID of the transaction that must have written the state row last. `None` skips this
+    /// check, for a caller that holds the row lock.
     pub(super) last_writer_xid: Option<i64>,
     /// Whether to write the registry as well as the checkpoint.
     pub(super) has_new_registry: bool,
-    /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and the lease.
+    /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and
+    /// the lease.
     pub(super) owns_epoch: bool,
-    /// How long this process holds the lease from now on. Zero releases the lease, and `None` leaves it unchanged.
-    /// Commands pass `None`: a polling relay that has lost its ownership to a command may keep sending until its lease expires, so
-    /// the next relay must still wait for that lease.
+    /// How long this process holds the lease from now on. Zero releases the lease, and `None`
+    /// leaves it unchanged. Commands pass `None`: a polling relay that has lost its ownership
+    /// to a command may keep sending until its lease expires, so the next relay must still
+    /// wait for that lease.
     pub(super) lease: Option<Duration>,
 }
 
 impl StateWrite<'_> {
-    /// Writes `state`, and returns the ID of the writing transaction. Returns `None` if a precondition does not hold.
+    /// Writes `state`, and returns the ID of the writing transaction. Returns `None` if a
+    /// precondition does not hold.
     pub(super) async fn run(
         self,
         session: &SqlSession,
@@ -119,7 +132,8 @@ impl StateWrite<'_> {
         let checkpoint =
             to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
-        // The fingerprints are the mirror's summary of how each table is published (`published_of`).
+        // The fingerprints are the mirror's summary of how each table is published
+        // (`published_of`).
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
         let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
@@ -143,7 +157,8 @@ impl StateWrite<'_> {
             &holds_lease.then(|| ThisProcess::new().name),
             &lease_seconds,
         ];
-        // `is_original` requires that transaction $3 wrote the row in this database, which rules out a restored dump.
+        // `is_original` requires that transaction $3 wrote the row in this database, which rules
+        // out a restored dump.
         let sql = WRITE_STATE
             .replace("$incarnation$", self.server_run.condition())
             .replace("$is_original$", &is_original_sql("state", "$3"));
@@ -151,7 +166,8 @@ impl StateWrite<'_> {
     }
 }
 
-/// A transaction that has locked the relay row. After a failure, drop the SQL session to roll it back.
+/// A transaction that has locked the relay row. After a failure, drop the SQL session to roll it
+/// back.
 pub struct StateTransaction<'a> {
     session: &'a SqlSession,
     slot: &'a str,
@@ -179,8 +195,9 @@ impl<'a> StateTransaction<'a> {
         Ok(StateTransaction { session, slot, server_run, holder: None })
     }
 
-    /// Raises the epoch, which fences any running session, binds the state to this server, and applies table renames.
-    /// Returns the proof of ownership, which is required to write parked events.
+    /// Raises the epoch, which fences any running session, binds the state to this server, and
+    /// applies table renames. Returns the proof of ownership, which is required to write parked
+    /// events.
     pub async fn take_ownership(
         &mut self,
         state: &mut State,
@@ -201,7 +218,8 @@ impl<'a> StateTransaction<'a> {
         Ok(self.holder.insert(holder).clone())
     }
 
-    /// Records that the rows visible in `snapshot` predate the relay, and were never meant to be sent. `None` clears that record.
+    /// Records that the rows visible in `snapshot` predate the relay, and were never meant to be
+    /// sent. `None` clears that record.
     pub async fn set_start_snapshot(&self, snapshot: Option<&PgSnapshot>) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET published_from = $2::text::pg_snapshot WHERE slot = $1";
@@ -221,7 +239,8 @@ impl<'a> StateTransaction<'a> {
         self.session.commit(WRITING).await
     }
 
-    /// Writes `state` and the lease (see [`StateWrite::lease`]), commits, and returns the ID of this transaction.
+    /// Writes `state` and the lease (see [`StateWrite::lease`]), commits, and returns the ID of
+    /// this transaction.
     pub(super) async fn commit_with_lease(
         self,
         state: &State,
@@ -237,8 +256,9 @@ impl<'a> StateTransaction<'a> {
         self.write(state, None).await.map(drop)
     }
 
-    /// Starts a new row's epoch above any that a dropped relay of this name had. Otherwise, a suspended process of that relay could
-    /// wake up, find that the row has the epoch that it remembers, and write again. The current transaction ID is high enough, because
+    /// Starts a new row's epoch above any that a dropped relay of this name had. Otherwise, a
+    /// suspended process of that relay could wake up, find that the row has the epoch that it
+    /// remembers, and write again. The current transaction ID is high enough, because
     /// each increment of an epoch has used up a transaction ID.
     pub async fn skip_earlier_epochs(&self) -> Result<(), Failure> {
         let sql =
@@ -275,15 +295,16 @@ impl<'a> StateTransaction<'a> {
             lease,
         };
         let writer_xid = save.run(session, state).await?;
-        // The row is locked, so its epoch cannot have changed. If nothing was written, the server must have restarted or failed over,
-        // which `require_same` reports as an error.
+        // The row is locked, so its epoch cannot have changed. If nothing was written, the server
+        // must have restarted or failed over, which `require_same` reports as an error.
         ServerRun::require_same(writer_xid.is_some())?;
         Ok(writer_xid.unwrap_or_default())
     }
 }
 
-/// Applies `change` to the stored state, without fencing the relay session that owns `epoch`. That session merges the
-/// change at its next write. Fails if the epoch has changed. After a failure, drop the SQL session to roll back.
+/// Applies `change` to the stored state, without fencing the relay session that owns `epoch`. That
+/// session merges the change at its next write. Fails if the epoch has changed. After a failure,
+/// drop the SQL session to roll back.
 pub async fn amend_state(
     session: &SqlSession,
     slot: &str,

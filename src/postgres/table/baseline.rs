@@ -1,4 +1,5 @@
-//! Prevents processed rows from being sent again if their `xid` column is NULL or *foreign*, that is, restored from another server.
+//! Prevents processed rows from being sent again if their `xid` column is NULL or *foreign*, that
+//! is, restored from another server.
 //!
 //! No snapshot sees such an `xid`, so a [`Progress`] covers the row only while its `xmin` precedes
 //! the progress horizon. An update or a table rewrite moves `xmin` past the horizon, so the row
@@ -16,20 +17,24 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The bounds of a table's processed rows whose `xid` is NULL or foreign. It is part of the stored state.
+/// The bounds of a table's processed rows whose `xid` is NULL or foreign. It is part of the stored
+/// state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Baseline {
-    /// The `attnum` of the order column. The baseline no longer applies once that column is replaced.
+    /// The `attnum` of the order column. The baseline no longer applies once that column is
+    /// replaced.
     order: i16,
     /// The highest value of the order column that the baseline covers.
     last: i64,
-    /// The latest creation time that it covers, as PostgreSQL prints it. It is `None` without a timestamp column.
+    /// The latest creation time that it covers, as PostgreSQL prints it. It is `None` without a
+    /// timestamp column.
     created_at: Option<String>,
     /// The lowest and the highest `xid` from another server.
     foreign: Option<(u64, u64)>,
 }
 
-/// The result of the query in [`Baseline::measure`], which aggregates the rows with a NULL or foreign `xid`.
+/// The result of the query in [`Baseline::measure`], which aggregates the rows with a NULL or
+/// foreign `xid`.
 #[derive(Deserialize)]
 struct BaselineRow {
     /// Whether the table's name still resolves to the same OID.
@@ -55,10 +60,12 @@ struct BaselineColumns {
 }
 
 impl Baseline {
-    /// Returns an SQL condition for the processed rows that have a NULL or foreign `xid`, but lie outside the baseline that is
-    /// stored in `progress`. If there are such rows, the baseline must be measured again.
+    /// Returns an SQL condition for the processed rows that have a NULL or foreign `xid`, but lie
+    /// outside the baseline that is stored in `progress`. If there are such rows, the baseline
+    /// must be measured again.
     ///
-    /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or order column.
+    /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or
+    /// order column.
     pub fn missing_rows_sql(table: &Table, progress: &Progress, xmax: u64) -> Option<String> {
         let current_bounds = progress.baseline.as_ref().and_then(|it| it.bounds_sql(table));
         Some(format!(
@@ -69,10 +76,11 @@ impl Baseline {
         ))
     }
 
-    /// Scans the table for the baseline of the rows that `progress` covers. Returns `None` if none can be recorded.
+    /// Scans the table for the baseline of the rows that `progress` covers. Returns `None` if none
+    /// can be recorded.
     ///
-    /// `xmax` is the server's next transaction ID. Every writing transaction that was open when the progress horizon
-    /// was taken must have ended.
+    /// `xmax` is the server's next transaction ID. Every writing transaction that was open when the
+    /// progress horizon was taken must have ended.
     pub async fn measure(
         session: &SqlSession,
         table: &Table,
@@ -120,20 +128,23 @@ impl Baseline {
         }))
     }
 
-    /// Returns an SQL condition for the rows that this baseline proves processed. The condition may evaluate to NULL.
-    /// Returns `None` if one of the baseline's columns is gone.
+    /// Returns an SQL condition for the rows that this baseline proves processed. The condition may
+    /// evaluate to NULL. Returns `None` if one of the baseline's columns is gone.
     pub(super) fn covered_rows_sql(&self, table: &Table) -> Option<String> {
         let was_rewritten =
             precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
         let xid = BaselineColumns::of(table)?.xid;
-        // A new row can be within the bounds too, because this server will eventually assign the foreign IDs to its own
-        // transactions. A row therefore also needs a sign that it is old.
+        // A new row can be within the bounds too, because this server will eventually assign the
+        // foreign IDs to its own transactions. A row therefore also needs a sign that it is
+        // old.
         //
-        // With a bound on the creation time, one of three signs is enough: its `xid` is NULL, a rewrite has copied it, or its `xid`
-        // exceeds its `xmin`. A row that was inserted on this server never has the third sign, because its `xid` is the inserting
+        // With a bound on the creation time, one of three signs is enough: its `xid` is NULL, a
+        // rewrite has copied it, or its `xid` exceeds its `xmin`. A row that was inserted
+        // on this server never has the third sign, because its `xid` is the inserting
         // transaction, and its `xmin` is that transaction or one that has updated it since.
         //
-        // Without a bound on the creation time, an updated old row cannot be distinguished from a new one, so only a rewrite counts.
+        // Without a bound on the creation time, an updated old row cannot be distinguished from a
+        // new one, so only a rewrite counts.
         let is_old = match self.created_at {
             Some(_) => {
                 format!(
@@ -151,7 +162,8 @@ impl Baseline {
         (self.last, self.created_at.clone())
     }
 
-    /// Returns an SQL condition for the rows within the recorded bounds, or `None` if one of their columns is gone.
+    /// Returns an SQL condition for the rows within the recorded bounds, or `None` if one of their
+    /// columns is gone.
     fn bounds_sql(&self, table: &Table) -> Option<String> {
         let BaselineColumns { xid, order, created_at } = BaselineColumns::of(table)?;
         if table.order_attnum() != Some(self.order) {
@@ -186,8 +198,9 @@ impl BaselineColumns {
         })
     }
 
-    /// Returns an SQL condition for the rows whose `xid` is NULL, or foreign because it is at least `xmax`. It excludes
-    /// rows dated in the future, because a baseline with such a time would also cover rows that are inserted later.
+    /// Returns an SQL condition for the rows whose `xid` is NULL, or foreign because it is at least
+    /// `xmax`. It excludes rows dated in the future, because a baseline with such a time would
+    /// also cover rows that are inserted later.
     fn needs_baseline_sql(&self, xmax: u64) -> String {
         let Self { xid, created_at, .. } = self;
         let is_past = created_at.as_ref().map(|it| format!(" AND {it} < now()"));
@@ -195,9 +208,11 @@ impl BaselineColumns {
     }
 }
 
-/// Returns an SQL expression for a row's `xmin` as a 64-bit ID. After a wraparound it can be too high, but never too low.
+/// Returns an SQL expression for a row's `xmin` as a 64-bit ID. After a wraparound it can be too
+/// high, but never too low.
 fn full_xmin() -> String {
     let next_xid = "(SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint)";
-    // The masked difference is the row's age in transactions, modulo 2^32. It is subtracted from the 64-bit next ID.
+    // The masked difference is the row's age in transactions, modulo 2^32. It is subtracted from
+    // the 64-bit next ID.
     format!("({next_xid} - (({next_xid} - xmin::text::bigint) & {}))", u32::MAX)
 }

@@ -1,10 +1,11 @@
-//! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, and combines them with the stored
-//! history of their columns.
+//! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, and combines
+//! them with the stored history of their columns.
 //!
 //! A caller that keeps a [`Catalog`] detects DDL through the *signature*, a hash of the `xmin`
 //! values of the relevant catalog rows, which is much cheaper to read than the descriptions.
 //!
-//! A *known* table is one that the caller requests by OID, usually because the stored state has an entry for it.
+//! A *known* table is one that the caller requests by OID, usually because the stored state has an
+//! entry for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +26,15 @@ use crate::primitives::failure::Failure;
 
 /// Describes the operation in error messages.
 const ERROR_CONTEXT: &str = "reading the catalog";
-/// The query that returns one [`TableDescription`] per table. [`describe_sql`] fills its placeholders.
+/// The query that returns one [`TableDescription`] per table. [`describe_sql`] fills its
+/// placeholders.
 const DESCRIBE: &str = include_str!("describe.sql");
-/// The query for the signature. Its placeholder `$patterns$` takes the conditions that match table names against patterns.
+/// The query for the signature. Its placeholder `$patterns$` takes the conditions that match table
+/// names against patterns.
 const SIGNATURE: &str = include_str!("signature.sql");
 
-/// The age at which a catalog is stale even if its signature is unchanged. The signature misses changes to role
-/// memberships, and to the columns of tables that match a pattern.
+/// The age at which a catalog is stale even if its signature is unchanged. The signature misses
+/// changes to role memberships, and to the columns of tables that match a pattern.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The descriptions of a relay's tables at one point in time.
@@ -83,7 +86,8 @@ struct TableDescription {
     unordered_sequences: Vec<UnorderedSequence>,
     /// The columns of the primary key, or else of a unique index.
     key: Option<Vec<String>>,
-    /// How the publication includes the table and its partitions. It is `None` if the publication does not exist.
+    /// How the publication includes the table and its partitions. It is `None` if the publication
+    /// does not exist.
     family: Option<Family>,
 }
 
@@ -103,8 +107,9 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Adds the described tables, each with the stored history of its columns. A table without one continues the history that this
-    /// catalog has for it, or else takes over the renames of another table that matches the same pattern.
+    /// Adds the described tables, each with the stored history of its columns. A table without one
+    /// continues the history that this catalog has for it, or else takes over the renames of
+    /// another table that matches the same pattern.
     async fn add_with_histories(
         &mut self,
         session: &SqlSession,
@@ -136,7 +141,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the tables that match the same pattern as `name`, and whose columns differ from the configured names.
+    /// Returns the tables that match the same pattern as `name`, and whose columns differ from the
+    /// configured names.
     fn siblings_with_aliases(
         &self,
         source: &PostgresConfig,
@@ -187,19 +193,22 @@ impl Catalog {
             .find(|table| table.name.table == config.table && table.name.schema == config.schema)
     }
 
-    /// Whether [`Self::shape_of`] is reliable for a row with these columns, even if that is newer than this catalog.
+    /// Whether [`Self::shape_of`] is reliable for a row with these columns, even if that is newer
+    /// than this catalog.
     pub fn is_current_for(&self, config: &TableConfig, columns: &[Column]) -> bool {
         self.find(config).is_some_and(|table| table.resolver.is_current_for(columns))
     }
 
-    /// Returns the shape of a streamed or parked row of the table `config`, which was written with these columns.
+    /// Returns the shape of a streamed or parked row of the table `config`, which was written with
+    /// these columns.
     pub fn shape_of(
         &self,
         source: &PostgresConfig,
         config: &TableConfig,
         columns: &[Column],
     ) -> Shape {
-        // The history of a dropped tenant's table is gone, but the other tenants have had the same migrations.
+        // The history of a dropped tenant's table is gone, but the other tenants have had the same
+        // migrations.
         let name = TableName::from(config);
         let sibling = || {
             self.siblings_with_aliases(source, &name).find(|it| it.resolver.is_current_for(columns))
@@ -248,8 +257,9 @@ impl Catalog {
         Ok(Self::read(session, &source, /* known */ Vec::new()).await?.tables.into_values().next())
     }
 
-    /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum labels) that its table
-    /// has now. If the table was dropped, they come from a configured table with the same columns, such as another tenant's.
+    /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum
+    /// labels) that its table has now. If the table was dropped, they come from a configured
+    /// table with the same columns, such as another tenant's.
     pub async fn add_declarations(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -275,7 +285,8 @@ impl Catalog {
         Ok(Arc::new(shape.clone().with_declarations_from(declaring_shape)))
     }
 
-    /// Returns whether the catalog must be read again, because it is too old or its signature has changed.
+    /// Returns whether the catalog must be read again, because it is too old or its signature has
+    /// changed.
     pub async fn is_stale(
         &self,
         session: &SqlSession,
@@ -286,7 +297,8 @@ impl Catalog {
             || read_signature(session, source, &known).await? != self.signature)
     }
 
-    /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has none.
+    /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has
+    /// none.
     pub async fn shard_filters(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -303,8 +315,8 @@ impl Catalog {
         sharded.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect()
     }
 
-    /// Returns the shape of a configured table, which has no columns if the table does not exist. Unlike in
-    /// [`Table::shape`], a domain is not resolved to its base type.
+    /// Returns the shape of a configured table, which has no columns if the table does not exist.
+    /// Unlike in [`Table::shape`], a domain is not resolved to its base type.
     pub fn declared_shape(&self, config: &TableConfig) -> Shape {
         let Some(table) = self.find(config) else {
             return Shape::resolve_lenient(config, Vec::new());
@@ -332,8 +344,9 @@ impl Catalog {
         missing.map_or(Ok(()), |name| Err(publication::missing_table_failure(&name, renamed_to)))
     }
 
-    /// Returns the configured tables, sorted by name, for a command that must read all of them. A table that lacks the
-    /// columns of an event is an error if it is listed by name, and is skipped with a warning if it matches a pattern.
+    /// Returns the configured tables, sorted by name, for a command that must read all of them. A
+    /// table that lacks the columns of an event is an error if it is listed by name, and is
+    /// skipped with a warning if it matches a pattern.
     pub fn readable_tables(&self, source: &PostgresConfig) -> Result<Vec<Arc<Table>>, Failure> {
         self.require_named(source)?;
         let mut tables: Vec<_> = self.tables.values().cloned().collect();
@@ -342,7 +355,8 @@ impl Catalog {
         for table in tables {
             match table.check_shape() {
                 Ok(()) => readable.push(table),
-                // A table that a migration has put on hold does have events, so it must not be left out.
+                // A table that a migration has put on hold does have events, so it must not be left
+                // out.
                 Err(failure) if table.is_named || table.shape.bindings.hold.is_some() => {
                     return Err(failure);
                 }
@@ -415,9 +429,11 @@ impl TableDescription {
         let resolver = ColumnResolver::new(source, config.clone(), current_columns, history);
         let unordered_sequence_of =
             |column: &TableColumn| unordered_sequences.iter().find(|it| it.column == column.number);
-        // The order column is the first identity or serial column, preferring one whose sequence follows the inserts.
+        // The order column is the first identity or serial column, preferring one whose sequence
+        // follows the inserts.
         let sequence_columns = columns.iter().filter(|column| column.is_sequence());
-        // `false` sorts first, so a column with an unordered sequence is chosen only if there is no other.
+        // `false` sorts first, so a column with an unordered sequence is chosen only if there is no
+        // other.
         let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
         // The table may lack a required column. `Table::check_shape` reports that later.
         let shape = Arc::new(Shape {
@@ -432,7 +448,8 @@ impl TableDescription {
         if let Some(key) = &shard_key {
             // A table without a usable shard column has no predicate, and is not covered.
             let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own_shard));
-            // A shard's publication covers the table only if its row filter is the shard's predicate.
+            // A shard's publication covers the table only if its row filter is the shard's
+            // predicate.
             let filters_agree = match (&filter, &predicate) {
                 (Some(row_filter), Some(predicate)) => {
                     publication::is_same_filter(row_filter, predicate)
@@ -512,8 +529,8 @@ async fn read_signature(
 ) -> Result<String, Failure> {
     let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
     let known: Vec<i64> = known.iter().copied().map(i64::from).collect();
-    // The patterns are written into the SQL instead of being bound as parameters, because the planner uses the index on `relname`
-    // only for a constant regular expression.
+    // The patterns are written into the SQL instead of being bound as parameters, because the
+    // planner uses the index on `relname` only for a constant regular expression.
     let patterns = source.patterns.iter().map(|pattern| {
         let (_, table_regex) = pattern.expressions();
         format!(" OR relname ~ {}", literal(table_regex))
@@ -546,7 +563,8 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         let number: usize = part.parse().ok()?;
         values.get(number.checked_sub(1)?)
     };
-    // All placeholders are replaced in a single pass, so that a table name that contains `@1@` is not taken for a placeholder.
+    // All placeholders are replaced in a single pass, so that a table name that contains `@1@` is
+    // not taken for a placeholder.
     let query: String = DESCRIBE
         .split('@')
         .map(|part| placeholder_value(part).map_or(part, String::as_str))

@@ -1,5 +1,6 @@
-//! Lets the steps of one command share a [`Catalog`], because describing the tables is most of what `init` and `check` cost the
-//! server. The tables are described again only if the catalog [is stale](Catalog::is_stale), as after the command's own DDL.
+//! Lets the steps of one command share a [`Catalog`], because describing the tables is most of what
+//! `init` and `check` cost the server. The tables are described again only if the catalog [is
+//! stale](Catalog::is_stale), as after the command's own DDL.
 
 use parking_lot::Mutex;
 
@@ -8,10 +9,11 @@ use crate::config::{PostgresConfig, Shard};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// The last catalog that was read, with the shard for which it was read. One cache serves one database role and one configuration.
+/// The last catalog that was read, with the shard for which it was read. One cache serves one
+/// database role and one configuration.
 ///
-/// A cached catalog can miss a concurrent change to a column, or to its stored history. A transaction that writes the relay's state
-/// therefore uses [`Catalog::read`].
+/// A cached catalog can miss a concurrent change to a column, or to its stored history. A
+/// transaction that writes the relay's state therefore uses [`Catalog::read`].
 #[derive(Debug, Default)]
 pub struct CatalogCache(Mutex<Option<(Shard, Catalog)>>);
 
@@ -31,7 +33,8 @@ impl CatalogCache {
         }
 
         let catalog = Box::pin(Catalog::read(session, source, known)).await?;
-        // A catalog with unconfigured or dropped tables is specific to `known`, so it is not cached.
+        // A catalog with unconfigured or dropped tables is specific to `known`, so it is not
+        // cached.
         if catalog.unconfigured.is_empty() && catalog.dropped.is_empty() {
             *self.0.lock() = Some((shard, catalog.clone()));
         }

@@ -43,7 +43,8 @@ pub(super) struct TableColumn {
     pub(super) is_custom: bool,
     /// The default expression. It is `nextval()` for an identity column.
     default: Option<String>,
-    /// The text of `attmissingval`, which is the column's value in the rows that are older than it.
+    /// The text of `attmissingval`, which is the column's value in the rows that are older than
+    /// it.
     pub(super) fast_default: Option<String>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
@@ -58,11 +59,13 @@ pub(super) struct TableColumn {
 impl TableColumn {
     /// Returns the parts of the column's definition that Kafka Connect's encodings depend on.
     pub(super) fn declaration(&self) -> Declaration {
-        // The sequence's name is left out, so that identical tables in per-tenant schemas have equal declarations.
+        // The sequence's name is left out, so that identical tables in per-tenant schemas have
+        // equal declarations.
         let default =
             if self.is_sequence() { Some("nextval()".to_owned()) } else { self.default.clone() };
         Declaration {
-            // PostgreSQL stores -1 for a type without a modifier. That fails the conversion, and becomes `None`.
+            // PostgreSQL stores -1 for a type without a modifier. That fails the conversion, and
+            // becomes `None`.
             modifier: self.modifier.and_then(|it| it.try_into().ok()),
             is_required: !self.is_nullable,
             default: if self.is_computed { None } else { default },
@@ -70,7 +73,8 @@ impl TableColumn {
         }
     }
 
-    /// Whether every row must have been given a value explicitly, by the application or by a migration.
+    /// Whether every row must have been given a value explicitly, by the application or by a
+    /// migration.
     pub(super) fn is_always_written(&self) -> bool {
         !self.is_nullable && self.default.is_none() && self.fast_default.is_none()
     }
@@ -81,7 +85,8 @@ impl TableColumn {
         if default.bytes().all(|byte| byte.is_ascii_digit()) {
             return Some(default.to_owned());
         }
-        // PostgreSQL prints an operator's expression in parentheses, so only a literal starts with a quote.
+        // PostgreSQL prints an operator's expression in parentheses, so only a literal starts with
+        // a quote.
         let (text, _type_name) = default.strip_prefix('\'')?.rsplit_once("'::")?;
         Some(text.replace("''", "'"))
     }
@@ -101,8 +106,9 @@ impl TableColumn {
         self.type_oid == XID8 && self.default.as_deref() == Some("pg_current_xact_id()")
     }
 
-    /// Checks a status column for which no `unsent` and `sent` values are configured. The relay then sends the rows in which the
-    /// column is NULL, and sets it to `now()`. So it must accept a timestamp, and be NULL in a new row, which would otherwise look delivered.
+    /// Checks a status column for which no `unsent` and `sent` values are configured. The relay
+    /// then sends the rows in which the column is NULL, and sets it to `now()`. So it must
+    /// accept a timestamp, and be NULL in a new row, which would otherwise look delivered.
     pub(super) fn check_null_means_unprocessed(&self, table: &TableName) -> Result<(), Failure> {
         let problem = match self {
             Self { is_nullable: false, .. } => "is NOT NULL",

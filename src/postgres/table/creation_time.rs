@@ -1,4 +1,5 @@
-//! Describes the two columns by which a row is matched with its receipt: the event ID and the creation time.
+//! Describes the two columns by which a row is matched with its receipt: the event ID and the
+//! creation time.
 //!
 //! A receipt holds digests of both values. The audit stores a *receipt signature*, a text of the
 //! columns' names and types, to notice a migration after which existing rows no longer match their
@@ -22,7 +23,8 @@ const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
 pub struct CreationTime {
     /// The quoted name of the column.
     pub sql: String,
-    /// How far its values can be ahead of the real time, because a `timestamp` without time zone may hold local time.
+    /// How far its values can be ahead of the real time, because a `timestamp` without time zone
+    /// may hold local time.
     pub max_lead_micros: i64,
 }
 
@@ -39,18 +41,22 @@ impl Table {
         })
     }
 
-    /// Returns the signature of both columns, which changes whenever a row may no longer match its receipt.
+    /// Returns the signature of both columns, which changes whenever a row may no longer match its
+    /// receipt.
     ///
     /// Returns `None` if rows cannot be compared with receipts, for one of these reasons:
     ///
-    /// - The table has no creation time, so an old row that was updated cannot be distinguished from a new row.
+    /// - The table has no creation time, so an old row that was updated cannot be distinguished
+    ///   from a new row.
     /// - The table has no ID column.
-    /// - The ID is a timestamp. `pgoutbox.parked` formats it differently, so a parked event's ID would not match its row.
+    /// - The ID is a timestamp. `pgoutbox.parked` formats it differently, so a parked event's ID
+    ///   would not match its row.
     pub fn receipt_signature(&self) -> Option<String> {
         self.receipt_signature_with(&self.id_column, &self.creation_column()?.name)
     }
 
-    /// Whether `stored` is the table's [`Self::receipt_signature`], with the current or any former names of the columns.
+    /// Whether `stored` is the table's [`Self::receipt_signature`], with the current or any former
+    /// names of the columns.
     pub fn has_receipt_signature(&self, stored: &str) -> bool {
         let Some(time) = self.creation_column() else { return false };
         for id_name in self.all_names_of(&self.id_column) {
@@ -80,19 +86,22 @@ impl Table {
         ))
     }
 
-    /// Returns the signature of the ID column, which changes whenever the text of a row's ID may have changed.
+    /// Returns the signature of the ID column, which changes whenever the text of a row's ID may
+    /// have changed.
     pub fn id_signature(&self) -> String {
         self.id_signature_with(&self.id_column)
     }
 
-    /// Whether `stored` is the table's [`Self::id_signature`], with the current or a former name of the column.
+    /// Whether `stored` is the table's [`Self::id_signature`], with the current or a former name of
+    /// the column.
     pub fn has_id_signature(&self, stored: &str) -> bool {
         self.all_names_of(&self.id_column).iter().any(|name| self.id_signature_with(name) == stored)
     }
 
     fn id_signature_with(&self, id_name: &str) -> String {
-        // A migration to a wider type, such as from `integer` to `bigint`, does not change the text of any ID. The signature names
-        // the widest type, so that such a migration does not change it either. A missing column has the type OID 0.
+        // A migration to a wider type, such as from `integer` to `bigint`, does not change the text
+        // of any ID. The signature names the widest type, so that such a migration does not
+        // change it either. A missing column has the type OID 0.
         let widest_type = match self.column(&self.id_column).map_or(0, |it| it.type_oid) {
             types::INT2 | types::INT4 => types::INT8,
             types::VARCHAR => types::TEXT,
@@ -101,8 +110,9 @@ impl Table {
         format!("{id_name}:{widest_type}")
     }
 
-    /// Returns the SQL type that normalizes an event ID from the user. For example, a cast to `uuid` turns an uppercase UUID
-    /// into the lowercase text from which its receipt was made. Returns `None` if the ID needs no cast.
+    /// Returns the SQL type that normalizes an event ID from the user. For example, a cast to
+    /// `uuid` turns an uppercase UUID into the lowercase text from which its receipt was made.
+    /// Returns `None` if the ID needs no cast.
     pub fn id_cast_type(&self) -> Option<&'static str> {
         match self.column(&self.id_column)?.type_oid {
             types::UUID => Some("uuid"),
@@ -112,7 +122,8 @@ impl Table {
         }
     }
 
-    /// Returns a column's current name, and those of its former names that no other column has taken.
+    /// Returns a column's current name, and those of its former names that no other column has
+    /// taken.
     fn all_names_of<'a>(&'a self, column: &'a str) -> Vec<&'a str> {
         let mut names = self.resolver.history().former_names(column);
         names.retain(|former| !self.has_column(former));
@@ -127,7 +138,8 @@ impl Table {
 }
 
 impl CreationTime {
-    /// Returns the lowest value of the column that proves that a row was inserted at or after `time`.
+    /// Returns the lowest value of the column that proves that a row was inserted at or after
+    /// `time`.
     pub fn surely_after(&self, time: Timestamp) -> Timestamp {
         Timestamp::from_micros(time.as_micros().saturating_add(self.max_lead_micros))
     }

@@ -1,7 +1,8 @@
 //! Identifies an event by a *digest*, a 64-bit hash of its table's name and its values.
 //!
-//! An event has different positions in the WAL, in its table and in `pgoutbox.parked`, but the same digest. The sources
-//! use digests to avoid sending an event again that a backfill has sent, or that is already parked.
+//! An event has different positions in the WAL, in its table and in `pgoutbox.parked`, but the same
+//! digest. The sources use digests to avoid sending an event again that a backfill has sent, or
+//! that is already parked.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -10,7 +11,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::page::MAX_KEPT_VALUE_BYTES;
 use crate::outbox::{OutboxEvent, RoleSource, Shape, Value};
 
-/// A multiset of digests, which maps each to its number of occurrences. Digests are never persisted.
+/// A multiset of digests, which maps each to its number of occurrences. Digests are never
+/// persisted.
 #[derive(Clone, Debug, Default)]
 pub struct Digests(HashMap<u64, u32>);
 
@@ -53,8 +55,8 @@ impl FromIterator<u64> for Digests {
     }
 }
 
-/// Returns the indexes of the columns in a digest: those with a role, and the creation time. The other columns are left
-/// out, because they may be updated, added or omitted from the publication.
+/// Returns the indexes of the columns in a digest: those with a role, and the creation time. The
+/// other columns are left out, because they may be updated, added or omitted from the publication.
 pub fn digest_columns(shape: &Shape) -> impl Iterator<Item = usize> {
     let column =
         |role: &RoleSource| if let RoleSource::Column(index) = role { Some(*index) } else { None };

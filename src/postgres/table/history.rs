@@ -38,42 +38,50 @@ use self::used::UsedName;
 use crate::config::FormerColumns;
 use crate::outbox::{Column, Role};
 
-/// What the relay has observed of one table's columns. It is stored as JSON, so the field names must not change.
+/// What the relay has observed of one table's columns. It is stored as JSON, so the field names
+/// must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ColumnHistory {
-    /// The names that each column has had, with the latest one last. A negative number stands for a column that existed only in
-    /// the table which this one has replaced.
+    /// The names that each column has had, with the latest one last. A negative number stands for
+    /// a column that existed only in the table which this one has replaced.
     names: BTreeMap<i16, Vec<String>>,
     /// The dropped columns.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<i16, ObservedDrop>,
-    /// The columns up to this number are older than the history. Those with higher numbers were added since.
+    /// The columns up to this number are older than the history. Those with higher numbers were
+    /// added since.
     last_original_number: Option<i16>,
     /// The column that each name in the configuration means.
     uses: BTreeMap<String, i16>,
-    /// The same for the names that only earlier configurations had, and for the optional ones whose columns were dropped.
+    /// The same for the names that only earlier configurations had, and for the optional ones
+    /// whose columns were dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_uses: BTreeMap<String, i16>,
-    /// The latest type OID of each column on which events have ever depended, as opposed to a status column, for example.
+    /// The latest type OID of each column on which events have ever depended, as opposed to a
+    /// status column, for example.
     event_columns: BTreeMap<i16, u32>,
-    /// The columns that came into use in place of another, each with the server's next transaction ID when the relay noticed that.
+    /// The columns that came into use in place of another, each with the server's next transaction
+    /// ID when the relay noticed that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaced_at: BTreeMap<i16, u64>,
     /// For each of those columns, the ones that it has displaced.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
-    /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
+    /// The default with which each column was added since the history began. PostgreSQL forgets it
+    /// when the table is rewritten.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     initial_defaults: BTreeMap<i16, String>,
-    /// Every constant default that an added or replacement column was seen to have. Rows keep a default after it is changed or dropped.
+    /// Every constant default that an added or replacement column was seen to have. Rows keep a
+    /// default after it is changed or dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     observed_defaults: BTreeMap<i16, BTreeSet<String>>,
-    /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
-    /// written for one migration does not silently decide the next.
+    /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name,
+    /// so that an entry which was written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
-    /// For each entry `NAME: NAME` of that setting, the column that had the name when the entry was first seen.
+    /// For each entry `NAME: NAME` of that setting, the column that had the name when the entry
+    /// was first seen.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     confirmed: BTreeMap<String, i16>,
 }
@@ -83,7 +91,8 @@ pub struct ColumnHistory {
 struct ObservedDrop {
     /// The server's next transaction ID. Every row that had the column is older.
     next_xid: u64,
-    /// The highest column number that was known until then. A column with a higher one is proposed as the replacement.
+    /// The highest column number that was known until then. A column with a higher one is proposed
+    /// as the replacement.
     last_number: i16,
 }
 
@@ -91,17 +100,21 @@ struct ObservedDrop {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CurrentColumns {
     pub(super) by_number: BTreeMap<i16, Column>,
-    /// The columns that streamed rows may lack: the generated ones, and those outside the publication's column list.
+    /// The columns that streamed rows may lack: the generated ones, and those outside the
+    /// publication's column list.
     pub(super) unpublished: Vec<i16>,
-    /// The `NOT NULL` columns without a default, in which every row was given its value explicitly.
+    /// The `NOT NULL` columns without a default, in which every row was given its value
+    /// explicitly.
     pub(super) always_written: Vec<i16>,
-    /// The value that `ADD COLUMN … DEFAULT` has given to the rows that are older than each column.
+    /// The value that `ADD COLUMN … DEFAULT` has given to the rows that are older than each
+    /// column.
     pub(super) fast_defaults: BTreeMap<i16, String>,
     /// The text of each current default that is a literal.
     pub(super) constant_defaults: BTreeMap<i16, String>,
     /// The highest number that the table has ever assigned.
     pub(super) last_number: i16,
-    /// Whether the table has partitions or inheritance children, whose columns can be in another order.
+    /// Whether the table has partitions or inheritance children, whose columns can be in another
+    /// order.
     pub(super) has_children: bool,
     /// The server's next transaction ID.
     pub(super) next_xid: u64,
@@ -130,7 +143,8 @@ impl ColumnHistory {
         self.names.is_empty()
     }
 
-    /// Returns the earlier names of the column that is now called `name`, except those by which the configuration means another column.
+    /// Returns the earlier names of the column that is now called `name`, except those by which the
+    /// configuration means another column.
     pub fn former_names(&self, name: &str) -> Vec<&str> {
         let is_wanted = |number: i16| {
             !self.dropped.contains_key(&number) && self.latest_name(number) == Some(name)
@@ -156,7 +170,8 @@ impl ColumnHistory {
         })
     }
 
-    /// Whether `name` has passed between two columns that are both older than the history, as in a swap.
+    /// Whether `name` has passed between two columns that are both older than the history, as in a
+    /// swap.
     pub fn was_name_exchanged(&self, name: &str) -> bool {
         let original_columns = self.names.keys().filter(|number| !self.was_added(**number));
         original_columns.filter(|number| self.has_had_name(**number, name)).count() > 1
@@ -167,7 +182,8 @@ impl ColumnHistory {
         self.names.keys().filter(|number| self.has_had_name(**number, name)).count() > 1
     }
 
-    /// Returns the column for which the entry `name: name` of `former_columns` was written, if there is such an entry.
+    /// Returns the column for which the entry `name: name` of `former_columns` was written, if
+    /// there is such an entry.
     pub fn confirmed_column(&self, name: &str) -> Option<i16> {
         self.confirmed.get(name).copied()
     }
@@ -198,8 +214,9 @@ impl ColumnHistory {
         }
     }
 
-    /// Returns the history after an observation of the `current` columns under a configuration with the `used` names.
-    /// An ambiguous name keeps its previous column, so it stays ambiguous until the configuration or the table changes.
+    /// Returns the history after an observation of the `current` columns under a configuration with
+    /// the `used` names. An ambiguous name keeps its previous column, so it stays ambiguous
+    /// until the configuration or the table changes.
     fn observe(
         &self,
         current: &CurrentColumns,
@@ -253,15 +270,17 @@ impl ColumnHistory {
         next
     }
 
-    /// Returns the server's next transaction ID when the relay noticed the latest step of a replacement: the switch to the column
-    /// `number`, or the drop of a column that it had displaced.
+    /// Returns the server's next transaction ID when the relay noticed the latest step of a
+    /// replacement: the switch to the column `number`, or the drop of a column that it had
+    /// displaced.
     fn completed_at(&self, number: i16) -> Option<u64> {
         let replaced_at = *self.replaced_at.get(&number)?;
         let drops = self.displaced_by(number).iter().filter_map(|old| self.dropped.get(old));
         Some(drops.map(|it| it.next_xid).fold(replaced_at, u64::max))
     }
 
-    /// Returns the server's next transaction ID when the relay noticed the latest step of any replacement, if there was one.
+    /// Returns the server's next transaction ID when the relay noticed the latest step of any
+    /// replacement, if there was one.
     pub fn last_replacement_xid(&self) -> Option<u64> {
         self.replaced_at.keys().filter_map(|number| self.completed_at(*number)).max()
     }
@@ -279,8 +298,9 @@ impl ColumnHistory {
         })
     }
 
-    /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has taken another column's configured
-    /// name. Following that rename would bind both names to one column.
+    /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has
+    /// taken another column's configured name. Following that rename would bind both names to
+    /// one column.
     fn reassigned_column(
         &self,
         name: &str,
@@ -297,7 +317,8 @@ impl ColumnHistory {
         is_declared.then_some(*previous_owner)
     }
 
-    /// Records the columns that have taken over from one that still exists, either under its name, or as the key, ID or payload.
+    /// Records the columns that have taken over from one that still exists, either under its name,
+    /// or as the key, ID or payload.
     fn record_displacements(
         &mut self,
         previous: &Self,
@@ -315,7 +336,8 @@ impl ColumnHistory {
                 && in_events.iter().all(|(_, number)| number != old)
         };
         for &(used, number) in &in_events {
-            // A switch to a column that the table has always had is a choice of another key, unless it is declared as a replacement.
+            // A switch to a column that the table has always had is a choice of another key, unless
+            // it is declared as a replacement.
             let may_be_replacement =
                 self.was_added(number) || self.former_columns.contains_key(&used.name);
             let is_newly_needed = (used.is_in_key || used.purpose.is_essential())
@@ -335,7 +357,8 @@ impl ColumnHistory {
         }
     }
 
-    /// Returns the columns that the column `number` has displaced. They may have been dropped since.
+    /// Returns the columns that the column `number` has displaced. They may have been dropped
+    /// since.
     fn displaced_by(&self, number: i16) -> &[i16] {
         self.displaced.get(&number).map(Vec::as_slice).unwrap_or_default()
     }
@@ -346,8 +369,9 @@ impl ColumnHistory {
             let declared =
                 self.former_columns.get(name).and_then(|former| self.uses.get(former.as_ref()?));
             let mut replaced = Vec::from_iter(declared);
-            // Assume that a newly used column replaces any older one that events used until now and that is dropped. A dropped column
-            // with a `null` entry in `former_columns` has no replacement.
+            // Assume that a newly used column replaces any older one that events used until now and
+            // that is dropped. A dropped column with a `null` entry in `former_columns`
+            // has no replacement.
             if !previous.uses.values().any(|it| it == number) {
                 let needed = previous
                     .uses
@@ -365,13 +389,15 @@ impl ColumnHistory {
                 .map(|it| it.next_xid)
                 .max();
 
-            // A migration can also rename the old column aside, and add an empty one under its name.
+            // A migration can also rename the old column aside, and add an empty one under its
+            // name.
             let is_new_under_used_name =
                 previous.uses.contains_key(name) && !previous.names.contains_key(number);
             if let Some(replaced_at) =
                 dropped_at.or(is_new_under_used_name.then_some(current.next_xid))
             {
-                // An entry that was written for an earlier migration must not make this one look older.
+                // An entry that was written for an earlier migration must not make this one look
+                // older.
                 let latest = self.replaced_at.entry(*number).or_default();
                 *latest = replaced_at.max(*latest);
             }
@@ -383,20 +409,23 @@ impl ColumnHistory {
         self.last_original_number.is_some_and(|last| number > last)
     }
 
-    /// Returns the column that `name` has meant so far. A name that has left the configuration no longer means a dropped column.
+    /// Returns the column that `name` has meant so far. A name that has left the configuration no
+    /// longer means a dropped column.
     fn previous_column(&self, name: &str, current: &CurrentColumns) -> Option<i16> {
         let former = self.former_uses.get(name).filter(|number| current.contains(**number));
         self.uses.get(name).or(former).copied()
     }
 
-    /// Whether `name`, which now belongs to the column `new`, could still be meant for its previous column. Otherwise the new column
-    /// is a plain replacement, as when a migration builds a `bigint` ID beside the old one and then gives it the old name.
+    /// Whether `name`, which now belongs to the column `new`, could still be meant for its previous
+    /// column. Otherwise the new column is a plain replacement, as when a migration builds a
+    /// `bigint` ID beside the old one and then gives it the old name.
     ///
-    /// The name is ambiguous if the previous column still exists, and events already use `new` for something else, or two columns of
-    /// one type have swapped names, or a fresh column has taken the name.
+    /// The name is ambiguous if the previous column still exists, and events already use `new` for
+    /// something else, or two columns of one type have swapped names, or a fresh column has
+    /// taken the name.
     ///
-    /// A replacement that was built and renamed between two observations looks fresh too. It is accepted if it is the ID, or if every
-    /// row has been given a value for it.
+    /// A replacement that was built and renamed between two observations looks fresh too. It is
+    /// accepted if it is the ID, or if every row has been given a value for it.
     fn is_ambiguous(
         &self,
         name: &str,
@@ -433,8 +462,9 @@ impl ColumnHistory {
         self.uses.get(name).or(self.former_uses.get(name)).copied()
     }
 
-    /// Transfers the history to a table whose columns have other numbers, by matching the columns' latest names. A restored dump
-    /// also keeps the columns in order, so with `is_restored`, position identifies those that were renamed just before the dump.
+    /// Transfers the history to a table whose columns have other numbers, by matching the columns'
+    /// latest names. A restored dump also keeps the columns in order, so with `is_restored`,
+    /// position identifies those that were renamed just before the dump.
     fn renumbered(&self, current: &CurrentColumns, is_restored: bool) -> Self {
         let mut blank = Self::default();
         blank.record_columns(current);
@@ -500,8 +530,9 @@ impl ColumnHistory {
         }
     }
 
-    /// Returns the initial history of another table of the same pattern. A tenant that is created after a rename only ever has the
-    /// new name, while the configuration may still have the old one.
+    /// Returns the initial history of another table of the same pattern. A tenant that is created
+    /// after a rename only ever has the new name, while the configuration may still have the
+    /// old one.
     pub(super) fn for_sibling(&self, sibling: &CurrentColumns) -> Self {
         let mut history = Self::default();
         for (name, number) in &self.uses {

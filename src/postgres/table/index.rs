@@ -4,10 +4,12 @@ use super::{StatusColumn, Table};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Finds whether table `$1` has a valid partial index with column `$2` in its predicate, or a full index that starts with `$2`.
+/// Finds whether table `$1` has a valid partial index with column `$2` in its predicate, or a full
+/// index that starts with `$2`.
 ///
-/// Deparsing the predicate would wait for a lock on the table. So the query searches its parse tree, `indpred`, in which
-/// `:varattno N` refers to column N. A full index has a NULL `indpred`, so `coalesce` tests its first column, `indkey[0]`.
+/// Deparsing the predicate would wait for a lock on the table. So the query searches its parse
+/// tree, `indpred`, in which `:varattno N` refers to column N. A full index has a NULL `indpred`,
+/// so `coalesce` tests its first column, `indkey[0]`.
 const IS_INDEXED: &str = "\
 SELECT EXISTS (
            SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
@@ -26,8 +28,8 @@ pub struct Index {
 }
 
 impl Table {
-    /// Returns whether an index starts with `column`, or has it in its predicate. Returns true for a dropped table, which
-    /// needs no index.
+    /// Returns whether an index starts with `column`, or has it in its predicate. Returns true for
+    /// a dropped table, which needs no index.
     pub async fn has_index(&self, session: &SqlSession, column: &str) -> Result<bool, Failure> {
         let doing = "checking for an index";
         let row = session.query_opt(doing, IS_INDEXED, &[&self.oid, &column]).await?;
@@ -46,8 +48,9 @@ impl Table {
             });
         };
 
-        // The index needs only the rows that pass the publication's row filter. If the table is sharded, however, that filter
-        // selects a single shard, so it is left out of the index, which all shards share.
+        // The index needs only the rows that pass the publication's row filter. If the table is
+        // sharded, however, that filter selects a single shard, so it is left out of the
+        // index, which all shards share.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
         // The index is partial: it has only the rows that the relay has not marked yet.

@@ -1,12 +1,14 @@
-//! Records a table's *leftovers*, so that marking and retention spare rows that the relay has never sent.
+//! Records a table's *leftovers*, so that marking and retention spare rows that the relay has never
+//! sent.
 //!
 //! The leftovers are the rows that had an [other status](OtherStatus), such as `RETRY`, when the
 //! relay first saw the status column, or when it stopped using that column to find the rows to
 //! send.
 //!
-//! From then on, a snapshot defines which rows are processed, and the slot delivers only inserts. If a leftover is later
-//! *reset*, that is, updated to `unsent`, nothing sends it, yet it looks like a delivered row that has yet to be marked.
-//! The record in the stored state distinguishes the two, so that a reset row is neither marked nor deleted.
+//! From then on, a snapshot defines which rows are processed, and the slot delivers only inserts.
+//! If a leftover is later *reset*, that is, updated to `unsent`, nothing sends it, yet it looks
+//! like a delivered row that has yet to be marked. The record in the stored state distinguishes the
+//! two, so that a reset row is neither marked nor deleted.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -25,19 +27,20 @@ struct LeftoversRow {
 /// With this many leftovers, the highest value of the order column is recorded instead of their
 /// IDs.
 const ID_LIMIT_WITH_ORDER_COLUMN: usize = 1000;
-/// With this many leftovers and no order column, their latest creation time is recorded instead of their IDs. That bound
-/// is less reliable, because a reset may change the creation time as well.
+/// With this many leftovers and no order column, their latest creation time is recorded instead of
+/// their IDs. That bound is less reliable, because a reset may change the creation time as well.
 const ID_LIMIT_WITH_CREATION_TIME: usize = 50_000;
 
 /// One record of a table's leftovers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
     rows: LeftoverRows,
-    /// The status column and its values when the record was made. With this copy, retention can recognize the leftovers even if its
-    /// own configuration has no status column.
+    /// The status column and its values when the record was made. With this copy, retention can
+    /// recognize the leftovers even if its own configuration has no status column.
     mark: StatusColumn,
-    /// The oldest transaction that was running when the record was made. A leftover that is `unsent` counts as reset if its `xmin`
-    /// is at or after this ID. With an earlier `xmin`, the row was already `unsent` at that time, and so was sent or skipped.
+    /// The oldest transaction that was running when the record was made. A leftover that is
+    /// `unsent` counts as reset if its `xmin` is at or after this ID. With an earlier `xmin`,
+    /// the row was already `unsent` at that time, and so was sent or skipped.
     horizon: u64,
 }
 
@@ -45,7 +48,8 @@ pub struct Leftovers {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum LeftoverRows {
-    /// The event IDs. They are in lower case, so that they still match after the column is converted to `uuid`.
+    /// The event IDs. They are in lower case, so that they still match after the column is
+    /// converted to `uuid`.
     Ids(Vec<String>),
     /// The highest value of the order column, as text. It is `None` if no row has one.
     MaxOrder(Option<String>),
@@ -54,11 +58,14 @@ enum LeftoverRows {
 }
 
 impl Leftovers {
-    /// Scans the table for its leftovers. Returns `None` unless its status column has configured values.
+    /// Scans the table for its leftovers. Returns `None` unless its status column has configured
+    /// values.
     ///
-    /// `earlier` holds the table's stored records. A record that identifies its rows by the upper bound of a column is obsolete
-    /// once that column is dropped, and the result must replace it. Any `unsent` row could be a leftover of that record that has
-    /// been reset, so the result then includes all `unsent` rows, and takes the oldest `horizon` of the obsolete records.
+    /// `earlier` holds the table's stored records. A record that identifies its rows by the upper
+    /// bound of a column is obsolete once that column is dropped, and the result must replace
+    /// it. Any `unsent` row could be a leftover of that record that has been reset, so the
+    /// result then includes all `unsent` rows, and takes the oldest `horizon` of the obsolete
+    /// records.
     pub async fn read(
         session: &SqlSession,
         table: &Table,
@@ -83,7 +90,8 @@ impl Leftovers {
         Ok(Some(Self { horizon: inherited_horizon.unwrap_or(found.horizon), ..found }))
     }
 
-    /// Returns an SQL expression for the table's leftovers as JSON. It is NULL without configured status values.
+    /// Returns an SQL expression for the table's leftovers as JSON. It is NULL without configured
+    /// status values.
     pub fn sql(table: &Table) -> String {
         match (OtherStatus::of(table), StatusColumn::of(table)) {
             (Some(other_status), Ok(Some(status_column))) => {
@@ -102,14 +110,16 @@ impl Leftovers {
         }
     }
 
-    /// Returns an SQL expression that builds the JSON form of a record for the rows that `other_status` selects.
+    /// Returns an SQL expression that builds the JSON form of a record for the rows that
+    /// `other_status` selects.
     fn record_sql(
         table: &Table,
         status_column: &StatusColumn,
         other_status: &OtherStatus,
     ) -> String {
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other_status.condition());
-        // Each possible bound is the JSON name of its `LeftoverRows` variant, its column, and the number of IDs from which it is used.
+        // Each possible bound is the JSON name of its `LeftoverRows` variant, its column, and the
+        // number of IDs from which it is used.
         let order_bound =
             table.order_sql().map(|order| ("max_order", order, ID_LIMIT_WITH_ORDER_COLUMN));
         let time_bound = table
@@ -139,16 +149,17 @@ impl Leftovers {
         )
     }
 
-    /// Returns an SQL condition, which is never NULL, for the leftovers that have been reset. Returns `None` if the record
-    /// is empty or the table has no valid status column.
+    /// Returns an SQL condition, which is never NULL, for the leftovers that have been reset.
+    /// Returns `None` if the record is empty or the table has no valid status column.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
         let Ok(Some(status_column)) = StatusColumn::of(table) else { return None };
         let is_reset = self.is_reset_sql(&status_column);
         Some(format!("(({} AND {is_reset}) IS TRUE)", self.recorded_rows_sql(table)?))
     }
 
-    /// Returns an SQL condition, which is never NULL, for the leftovers that still have another status or were reset. It
-    /// uses the recorded status column. Returns `None` if that column is gone or the record is empty.
+    /// Returns an SQL condition, which is never NULL, for the leftovers that still have another
+    /// status or were reset. It uses the recorded status column. Returns `None` if that column
+    /// is gone or the record is empty.
     ///
     /// Retention must keep these rows, because nobody has sent them or marked them as sent.
     pub fn undecided_rows(&self, table: &Table) -> Option<String> {
@@ -177,8 +188,8 @@ impl Leftovers {
         format!("{} AND {is_updated}", status_column.is_unmarked_sql())
     }
 
-    /// Returns an SQL condition for the recorded rows, or `None` if there are none. If the bounding column was dropped,
-    /// any row may be a leftover, so the condition is `true`.
+    /// Returns an SQL condition for the recorded rows, or `None` if there are none. If the bounding
+    /// column was dropped, any row may be a leftover, so the condition is `true`.
     fn recorded_rows_sql(&self, table: &Table) -> Option<String> {
         let up_to = |column: Option<String>, max: &Option<String>| {
             let max = max.as_deref().map_or("NULL".to_owned(), literal);
@@ -197,7 +208,8 @@ impl Leftovers {
         }
     }
 
-    /// Follows a rename of the status column. Other relays' retention needs the new name, because it lacks this relay's history.
+    /// Follows a rename of the status column. Other relays' retention needs the new name, because
+    /// it lacks this relay's history.
     pub fn update_column_name(&mut self, table: &Table) {
         self.mark = self.mark.with_current_name(table);
     }
@@ -210,8 +222,9 @@ impl Leftovers {
         }
     }
 
-    /// Adapts the record to a logical copy of the database, such as a restored dump. Transaction IDs differ there, so the horizon
-    /// becomes 0, with which every `unsent` leftover counts as reset.
+    /// Adapts the record to a logical copy of the database, such as a restored dump. Transaction
+    /// IDs differ there, so the horizon becomes 0, with which every `unsent` leftover counts as
+    /// reset.
     pub fn for_logical_copy(&self) -> Self {
         Self { horizon: 0, ..self.clone() }
     }

@@ -26,7 +26,8 @@ impl Table {
         self.filter.as_ref().map(|filter| self.columns_mentioned_in(filter))
     }
 
-    /// Returns an SQL condition that holds if any column that `sql` mentions has lost its name since the table was described.
+    /// Returns an SQL condition that holds if any column that `sql` mentions has lost its name
+    /// since the table was described.
     pub fn has_lost_names_sql(&self, sql: &str) -> String {
         let columns = self.columns_mentioned_in(sql);
         let tests: Vec<_> =
@@ -34,11 +35,13 @@ impl Table {
         if tests.is_empty() { "false".to_owned() } else { format!("({})", tests.join(" OR ")) }
     }
 
-    /// Returns an SQL condition that is true, unless a column that `sql` mentions has lost its name since the table was described.
-    /// It then fails with "undefined column", as `sql` itself would if no other column had taken the name.
+    /// Returns an SQL condition that is true, unless a column that `sql` mentions has lost its name
+    /// since the table was described. It then fails with "undefined column", as `sql` itself
+    /// would if no other column had taken the name.
     ///
-    /// Joined to `sql` with `AND`, it runs once before the scan, and leaves the choice of indexes alone. But the planner discards a whole
-    /// `WHERE` clause that it can prove false, including this test. If the caller concludes from an empty result that no row matches,
+    /// Joined to `sql` with `AND`, it runs once before the scan, and leaves the choice of indexes
+    /// alone. But the planner discards a whole `WHERE` clause that it can prove false,
+    /// including this test. If the caller concludes from an empty result that no row matches,
     /// it must also run the test outside that clause, as [`Table::any_row_sql`] does.
     pub fn require_names_sql(&self, sql: &str) -> String {
         let table = literal(&self.name.sql());
@@ -57,8 +60,8 @@ impl Table {
         format!("(SELECT CASE {} ELSE true END)", cases.join(" "))
     }
 
-    /// Returns a query that has one row if any row of the table meets `condition`, and none otherwise. It fails if the condition's
-    /// column names are outdated.
+    /// Returns a query that has one row if any row of the table meets `condition`, and none
+    /// otherwise. It fails if the condition's column names are outdated.
     pub fn any_row_sql(&self, condition: &str) -> String {
         format!(
             "SELECT WHERE CASE WHEN {} THEN EXISTS (SELECT FROM {} WHERE {condition}) END",
@@ -67,7 +70,8 @@ impl Table {
         )
     }
 
-    /// Returns an SQL condition that holds if the column `number` is not called `name` when the statement runs.
+    /// Returns an SQL condition that holds if the column `number` is not called `name` when the
+    /// statement runs.
     pub fn has_lost_name_sql(&self, number: i16, name: &str) -> String {
         format!(
             "NOT EXISTS (SELECT FROM pg_catalog.pg_attribute WHERE attrelid = '{}' AND attnum = {number} AND attname = {})",
@@ -77,7 +81,8 @@ impl Table {
     }
 }
 
-/// Whether `sql` has `name` as a whole word in any letter case, even if only within a string or a comment.
+/// Whether `sql` has `name` as a whole word in any letter case, even if only within a string or a
+/// comment.
 pub fn mentions(sql: &str, name: &str) -> bool {
     let sql = sql.to_ascii_lowercase();
     let name = name.to_ascii_lowercase().replace('"', "\"\"");

@@ -15,16 +15,17 @@ impl Table {
         KeyExtractor::new(&self.shape, &self.config.order_by)
     }
 
-    /// Returns an SQL expression for a 64-bit hash of the columns of `key`. A row without an ordering key gets the hash of
-    /// its event ID, with a different seed, so that it forms a group of its own.
+    /// Returns an SQL expression for a 64-bit hash of the columns of `key`. A row without an
+    /// ordering key gets the hash of its event ID, with a different seed, so that it forms a
+    /// group of its own.
     pub fn key_hash_sql(&self, key: &KeyColumns) -> String {
         let list = |parts: &[KeyPart]| {
             parts.iter().map(|it| key_part_sql(&self.shape, it)).collect::<Vec<_>>().join(", ")
         };
         let key_hash = format!("hashtextextended(ROW({})::text, 0)", list(&key.parts));
         let id_hash = format!("hashtextextended({}, 1)", self.id_text_sql());
-        // A row has an ordering key if any of the `sufficient_parts` is not NULL, so with an empty list no row has a key.
-        // `None` means that every row has a key.
+        // A row has an ordering key if any of the `sufficient_parts` is not NULL, so with an empty
+        // list no row has a key. `None` means that every row has a key.
         match key.sufficient_parts.as_deref() {
             None => key_hash,
             Some([]) => id_hash,
@@ -37,8 +38,9 @@ impl Table {
         }
     }
 
-    /// Returns [`Self::key_hash_sql`] for the table's ordering key, or `None` if evaluating it could raise an error. That
-    /// is so if the key uses a JSON member of a column that is not `jsonb`, and may therefore hold invalid JSON.
+    /// Returns [`Self::key_hash_sql`] for the table's ordering key, or `None` if evaluating it
+    /// could raise an error. That is so if the key uses a JSON member of a column that is not
+    /// `jsonb`, and may therefore hold invalid JSON.
     pub fn infallible_key_hash(&self) -> Option<String> {
         let key = self.ordering().columns();
         let is_safe = |part: &KeyPart| {
@@ -61,20 +63,21 @@ impl Table {
     }
 }
 
-/// Returns an SQL expression for one part of a key: a column, or the text of the JSON member at `path` in it.
+/// Returns an SQL expression for one part of a key: a column, or the text of the JSON member at
+/// `path` in it.
 pub fn key_part_sql(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
     let column = escape_identifier(shape.columns.get(*column).map_or("", |it| &it.name));
     if path.is_empty() {
         return column;
     }
-    // The path is followed with `->`, because `#>>` would take a numeric name for an array index. The final `#>>` with an
-    // empty path only converts the member to text.
+    // The path is followed with `->`, because `#>>` would take a numeric name for an array index.
+    // The final `#>>` with an empty path only converts the member to text.
     let members: String = path.iter().map(|name| format!(" -> {}::text", literal(name))).collect();
     format!("(({column}::json{members}) #>> '{{}}')")
 }
 
-/// Returns an SQL expression for a column's value as pgoutput sends it, or NULL. `concat` calls the type's output
-/// function, whose result can differ from that of a cast to `text`.
+/// Returns an SQL expression for a column's value as pgoutput sends it, or NULL. `concat` calls the
+/// type's output function, whose result can differ from that of a cast to `text`.
 pub fn output_text(column: &str) -> String {
     // `concat` turns NULL into an empty string, so it is applied only to other values.
     format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")

@@ -1,5 +1,5 @@
-//! Finds the rows with an *other status*: a value in the status column that is neither the configured `unsent` nor the
-//! `sent` value, such as `RETRY` from an application's earlier poller.
+//! Finds the rows with an *other status*: a value in the status column that is neither the
+//! configured `unsent` nor the `sent` value, such as `RETRY` from an application's earlier poller.
 //!
 //! Nothing shows whether they were delivered, so retention keeps them until an operator decides.
 
@@ -56,7 +56,8 @@ impl OtherStatus {
         Some(Self { table, column, unsent, sent, reset_conditions: Vec::new() })
     }
 
-    /// Also selects the reset rows that meet one of these conditions, which come from [`super::Leftovers::reset_rows`].
+    /// Also selects the reset rows that meet one of these conditions, which come from
+    /// [`super::Leftovers::reset_rows`].
     pub fn with_reset_rows(self, reset: impl IntoIterator<Item = String>) -> Self {
         Self { reset_conditions: reset.into_iter().collect(), ..self }
     }
@@ -75,7 +76,8 @@ impl OtherStatus {
     /// `None` if there are none, or if the scan times out.
     pub async fn describe(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let Self { table, column, .. } = self;
-        // The query returns the most frequent values. Its window functions also count those beyond the `LIMIT`.
+        // The query returns the most frequent values. Its window functions also count those beyond
+        // the `LIMIT`.
         let sql = format!(
             "SELECT quote_nullable(left({column}::text, 40)) AS quoted, (sum(count(*)) OVER ())::bigint AS total_rows,
                     count(*) OVER () > {MAX_LISTED_VALUES} AS has_more_values
@@ -107,7 +109,8 @@ impl OtherStatus {
 
     /// Sets the status of the rows to `unsent`.
     pub async fn reset(&self, session: &SqlSession) -> Result<(), Failure> {
-        // The prefix restores the role's own `search_path`, on which the application's triggers may rely.
+        // The prefix restores the role's own `search_path`, on which the application's triggers may
+        // rely.
         let sql = format!("{RESTORE_SEARCH_PATH_SQL}{}", self.set_status_sql(&self.unsent));
         session.execute("resetting status values", Limits::SCAN, &sql).await
     }

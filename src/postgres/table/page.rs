@@ -1,12 +1,15 @@
-//! Reads one page of a table's rows with one short statement, for polling, backfills, resends and commands.
+//! Reads one page of a table's rows with one short statement, for polling, backfills, resends and
+//! commands.
 //!
 //! A row's values may take a gigabyte, so the server limits the page before it sends anything:
 //!
 //! 1. The caller's query selects a limited number of rows, without detoasting their values.
 //! 2. The page is cut where the stored sizes of the rows exceed the byte limit.
-//! 3. The remaining values are converted to text, and the page is cut again by the sizes of the texts.
+//! 3. The remaining values are converted to text, and the page is cut again by the sizes of the
+//!    texts.
 //!
-//! The texts come from the types' output functions, as in pgoutput. A cast to `text` can give a different result.
+//! The texts come from the types' output functions, as in pgoutput. A cast to `text` can give a
+//! different result.
 //!
 //! A row's `place` is the integer sort key that the caller's query assigns to it, and is unrelated
 //! to an event's place in its stream. The rows with the lowest place are always returned, however
@@ -24,17 +27,20 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The size up to which the values of an oversized event are kept. Only the length of a larger value is read.
+/// The size up to which the values of an oversized event are kept. Only the length of a larger
+/// value is read.
 pub const MAX_KEPT_VALUE_BYTES: usize = 8 * 1024;
 
 /// The code of the failure when a table no longer matches its description.
 pub const CHANGED: &str = "changed";
 
-/// How many columns the *check row* has, which follows the rows of a page. It says whether the server run and the table
-/// are unchanged, and holds [`PageQuery::extra`]. Every other row has more columns.
+/// How many columns the *check row* has, which follows the rows of a page. It says whether the
+/// server run and the table are unchanged, and holds [`PageQuery::extra`]. Every other row has more
+/// columns.
 const CHECK_ROW_COLUMNS: usize = 3;
 
-/// The index of the table's first column in a result row. It follows the place and the transaction ID.
+/// The index of the table's first column in a result row. It follows the place and the transaction
+/// ID.
 const FIRST_VALUE_INDEX: usize = 2;
 
 // A result row of `page_sql` has this layout, where n is the table's number of columns:
@@ -50,15 +56,18 @@ const IDENTITY_OFFSET: usize = 4;
 /// The query for one page.
 #[derive(Debug)]
 pub struct PageQuery {
-    /// A query that starts with [`select_rows_sql`]. Rows that share a place are never split between pages.
+    /// A query that starts with [`select_rows_sql`]. Rows that share a place are never split
+    /// between pages.
     pub rows: String,
-    /// An SQL expression that the caller wants evaluated after the rows are read, while the table is still locked.
+    /// An SQL expression that the caller wants evaluated after the rows are read, while the table
+    /// is still locked.
     pub extra: String,
     pub statement_limits: Limits,
-    /// Whether the rows will be sent. The read then fails if a migration has dropped a value that one of them needs.
+    /// Whether the rows will be sent. The read then fails if a migration has dropped a value that
+    /// one of them needs.
     pub is_for_delivery: bool,
-    /// The rows were committed after the server's next transaction ID had this value, so no earlier migration has dropped their values.
-    /// The default, 0, is for rows of any age.
+    /// The rows were committed after the server's next transaction ID had this value, so no
+    /// earlier migration has dropped their values. The default, 0, is for rows of any age.
     pub caught_up_xid: u64,
 }
 
@@ -88,7 +97,8 @@ impl RowPage {
         was_cut.then_some(last.place)
     }
 
-    /// Returns the place of the last row, if more rows may follow because the page is full or was cut.
+    /// Returns the place of the last row, if more rows may follow because the page is full or was
+    /// cut.
     pub fn continues_after(&self, limits: PageLimits) -> Option<i128> {
         let is_full = self.selected_count >= limits.rows;
         if is_full { self.rows.last().map(|row| row.place) } else { self.cut_at() }
@@ -117,8 +127,9 @@ impl PageQuery {
         }
     }
 
-    /// Reads the page. Fails if the table no longer matches its description, or if `server_run` is given and the server
-    /// has restarted. Even an empty page is checked, because callers take it as proof that there are no rows.
+    /// Reads the page. Fails if the table no longer matches its description, or if `server_run` is
+    /// given and the server has restarted. Even an empty page is checked, because callers take
+    /// it as proof that there are no rows.
     pub async fn read(
         self,
         session: &SqlSession,
@@ -128,7 +139,8 @@ impl PageQuery {
     ) -> Result<RowPage, Failure> {
         let Self { rows, extra, statement_limits, is_for_delivery, caught_up_xid } = self;
         let doing = format!("polling `{}`", table.name);
-        // Each entry is a column's `attnum`, name and declared type, in the form that the query below builds from the catalog.
+        // Each entry is a column's `attnum`, name and declared type, in the form that the query
+        // below builds from the catalog.
         let expected_columns: Vec<_> = table
             .columns
             .iter()
@@ -194,8 +206,8 @@ impl PageQuery {
     }
 }
 
-/// Returns the `SELECT … FROM table` of a [`PageQuery`], which names the table's columns `c0`, `c1` and so on.
-/// `place` and `identity` are SQL expressions for those fields of [`PolledRow`].
+/// Returns the `SELECT … FROM table` of a [`PageQuery`], which names the table's columns `c0`, `c1`
+/// and so on. `place` and `identity` are SQL expressions for those fields of [`PolledRow`].
 pub fn select_rows_sql(table: &Table, place: &str, identity: Option<&str>) -> String {
     let columns = table.columns.iter().enumerate();
     let columns: Vec<_> =
@@ -211,7 +223,8 @@ pub fn select_rows_sql(table: &Table, place: &str, identity: Option<&str>) -> St
     )
 }
 
-/// Converts a result row of [`page_sql`]. Returns `None` if its place or transaction ID is not a number.
+/// Converts a result row of [`page_sql`]. Returns `None` if its place or transaction ID is not a
+/// number.
 fn parse_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
     let column_count = table.shape.columns.len();
     // Only an oversized event has the lengths of its values, as an array such as `{12,NULL,90000}`.
@@ -240,7 +253,8 @@ fn parse_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
 /// Wraps `rows_query` in the statement that applies the size limits.
 fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
     let PageLimits { bytes: max_page_bytes, max_event_bytes, .. } = limits;
-    // This builds one expression per column, from the column's index and the way in which its length is measured.
+    // This builds one expression per column, from the column's index and the way in which its
+    // length is measured.
     let select_list = |expression_for: &dyn Fn(usize, ValueLength) -> String| {
         let columns = table.columns.iter().map(TableColumn::length).enumerate();
         columns.map(|(n, length)| expression_for(n, length)).collect::<Vec<_>>().join(", ")
@@ -279,9 +293,11 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
     // - `found` is the caller's query, in which `writer` is the ID of the writing transaction.
     // - `stored` adds the running total of the rows' stored sizes.
     // - `texts` cuts the page by that total, and converts the remaining values to text.
-    // - `sized` and `summed` add each row's size as text and its running total, by which the final `SELECT` cuts the page again.
+    // - `sized` and `summed` add each row's size as text and its running total, by which the final
+    //   `SELECT` cuts the page again.
     //
-    // `OFFSET 0` makes the server convert each value only once, and keeps the order known, which avoids a second sort.
+    // `OFFSET 0` makes the server convert each value only once, and keeps the order known, which
+    // avoids a second sort.
     format!(
         "WITH found AS MATERIALIZED ({rows_query}
          ), stored AS (

@@ -3,7 +3,8 @@
 //! A [`Progress`] *covers* a row, which makes it processed, if one of these holds:
 //!
 //! - Its snapshot sees the row's `xid` column.
-//! - The row's `xmin` precedes the *progress horizon*, a transaction ID before which all writes have been read.
+//! - The row's `xmin` precedes the *progress horizon*, a transaction ID before which all writes
+//!   have been read.
 //! - The row is within the [`Baseline`], which describes old rows whose `xid` the snapshot cannot
 //!   judge.
 //!
@@ -23,9 +24,9 @@ pub struct Progress {
     /// Covers the rows whose `xid` column is visible in it.
     pub snapshot: PgSnapshot,
     /// The progress horizon, which covers every row with an earlier `xmin`, whatever its `xid`
-    /// column says. A horizon of 0 covers nothing. Polling never advances the horizon: a poll finds
-    /// rows only by their `xid` column, and so misses rows that the horizon would cover, such as
-    /// those where the column is NULL.
+    /// column says. A horizon of 0 covers nothing. Polling never advances the horizon: a poll
+    /// finds rows only by their `xid` column, and so misses rows that the horizon would cover,
+    /// such as those where the column is NULL.
     pub horizon: u64,
     /// The bounds of the old rows that the horizon covers but the snapshot does not. A baseline is
     /// valid for one table only.
@@ -36,8 +37,9 @@ pub struct Progress {
 impl Progress {
     /// An SQL expression for the progress of the statement's own snapshot, as JSON.
     ///
-    /// The horizon is the oldest running transaction, or else the snapshot's `xmax`. Transactions of other databases cannot
-    /// write to an outbox table, so the query finds them with `pg_stat_get_activity` and ignores them.
+    /// The horizon is the oldest running transaction, or else the snapshot's `xmax`. Transactions
+    /// of other databases cannot write to an outbox table, so the query finds them with
+    /// `pg_stat_get_activity` and ignores them.
     pub const CURRENT_SQL: &str = "\
 (SELECT json_build_object('snapshot', now::text, 'horizon', coalesce(
      (SELECT min(running::text::bigint) FROM pg_snapshot_xip(now) AS running
@@ -55,18 +57,21 @@ impl Progress {
         serde_json::from_str(row.get(0)).map_err(|error| Failure::definite(doing).cause(error))
     }
 
-    /// Returns the progress of a read of all rows that `snapshot` sees. Its horizon is the snapshot's `xmin`.
+    /// Returns the progress of a read of all rows that `snapshot` sees. Its horizon is the
+    /// snapshot's `xmin`.
     pub fn from_snapshot(snapshot: PgSnapshot) -> Self {
         let horizon = if snapshot.is_empty() { 0 } else { snapshot.xmin() };
         Self { horizon, ..Self::polled(snapshot) }
     }
 
-    /// Returns a progress without a horizon, which covers only the rows whose `xid` column is visible in `snapshot`.
+    /// Returns a progress without a horizon, which covers only the rows whose `xid` column is
+    /// visible in `snapshot`.
     pub fn polled(snapshot: PgSnapshot) -> Self {
         Self { snapshot, ..Self::default() }
     }
 
-    /// Combines two valid progress values by taking the later snapshot, the later horizon and the larger baseline.
+    /// Combines two valid progress values by taking the later snapshot, the later horizon and the
+    /// larger baseline.
     pub fn max(&self, other: &Self) -> Self {
         let later = if other.snapshot.covers(&self.snapshot) { other } else { self };
         let baselines = self.baseline.iter().chain(&other.baseline);
@@ -85,14 +90,16 @@ impl Progress {
         Self { snapshot, horizon: self.horizon.min(other.horizon), baseline }
     }
 
-    /// Returns an SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
+    /// Returns an SQL condition for the rows that are not covered. It is never NULL, and can use an
+    /// index on the `xid` column.
     pub fn unprocessed_sql(&self, table: &Table) -> String {
         let xid = match &table.xid_column {
             Some(xid) if !self.snapshot.is_empty() => xid,
             _ => return self.past_horizon_and_baseline_sql(table),
         };
         let xid = escape_identifier(xid);
-        // `unseen_conditions` lists the ways in which the snapshot can fail to see a transaction: it began later, or was still running.
+        // `unseen_conditions` lists the ways in which the snapshot can fail to see a transaction:
+        // it began later, or was still running.
         format!(
             "(({} OR {xid} IS NULL) AND {})",
             self.snapshot.unseen_conditions(&xid).join(" OR "),
@@ -113,12 +120,13 @@ impl Progress {
         if sabotage::active(Fault::IgnoreHorizon) { 0 } else { self.horizon }
     }
 
-    /// Returns an SQL condition for the rows whose `xmin` is between the horizon and the server's next transaction ID.
-    /// After a wraparound, it also holds for some very old rows.
+    /// Returns an SQL condition for the rows whose `xmin` is between the horizon and the server's
+    /// next transaction ID. After a wraparound, it also holds for some very old rows.
     pub fn past_horizon_sql(&self) -> String {
         match self.effective_horizon() {
             0 => "true".to_owned(),
-            // `xmin` has 32 bits and wraps around, so compare distances: `(xmin - horizon) mod 2^32 < next transaction ID - horizon`.
+            // `xmin` has 32 bits and wraps around, so compare distances: `(xmin - horizon) mod 2^32
+            // < next transaction ID - horizon`.
             horizon => format!(
                 "({} < (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {horizon}))",
                 self.xmin_distance_sql()
@@ -126,7 +134,8 @@ impl Progress {
         }
     }
 
-    /// Returns an SQL expression for the number of transactions from the horizon to a row's `xmin`, modulo 2^32.
+    /// Returns an SQL expression for the number of transactions from the horizon to a row's `xmin`,
+    /// modulo 2^32.
     pub fn xmin_distance_sql(&self) -> String {
         format!("((xmin::text::bigint - {}) & {})", self.horizon, u32::MAX)
     }

@@ -1,8 +1,8 @@
 //! Reads a table by ranges of blocks, for retention, the audit and `verify`.
 //!
-//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. The length of the range adapts to
-//! how long each *step* takes, from the first read of a range to the move to the next. A table rewrite moves rows between
-//! blocks, so it fails the scan.
+//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. The length
+//! of the range adapts to how long each *step* takes, from the first read of a range to the move to
+//! the next. A table rewrite moves rows between blocks, so it fails the scan.
 //!
 //! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule
 //! `files` describes each as a [`TableFile`].
@@ -47,7 +47,8 @@ pub struct ScanLimits {
     pub max_blocks: u64,
 }
 
-/// A scan in progress. Call [`BlockScan::read`] and [`BlockScan::advance`] in turn until [`BlockScan::is_done`].
+/// A scan in progress. Call [`BlockScan::read`] and [`BlockScan::advance`] in turn until
+/// [`BlockScan::is_done`].
 #[derive(Debug)]
 pub struct BlockScan {
     table: Arc<Table>,
@@ -81,12 +82,13 @@ impl BlockScan {
         Self::from_segments(table, vec![ScanSegment { files, rows }], limits)
     }
 
-    /// Scans one partition after the other. `select` returns the condition for the wanted rows of a file, or `None` to skip the
-    /// file. The rows of every file must also meet `filter`.
+    /// Scans one partition after the other. `select` returns the condition for the wanted rows of a
+    /// file, or `None` to skip the file. The rows of every file must also meet `filter`.
     ///
-    /// The database role may have privileges only on the root table. So each statement queries the root, and includes one
-    /// partition's constraint, by which the planner prunes the others. Hash partitions and inheritance children have no
-    /// constraint that the planner could use, so they are all read together.
+    /// The database role may have privileges only on the root table. So each statement queries the
+    /// root, and includes one partition's constraint, by which the planner prunes the others.
+    /// Hash partitions and inheritance children have no constraint that the planner could use,
+    /// so they are all read together.
     pub async fn by_partition(
         session: &SqlSession,
         table: &Arc<Table>,
@@ -164,13 +166,15 @@ impl BlockScan {
         1.0 - self.remaining_bytes() as f64 / self.total_bytes.max(1) as f64
     }
 
-    /// Returns the timeouts and planner settings for a statement that uses [`BlockScan::current_rows`].
+    /// Returns the timeouts and planner settings for a statement that uses
+    /// [`BlockScan::current_rows`].
     pub fn statement_limits(&self) -> Limits {
         let ScanLimits { lock_timeout, statement_timeout, .. } = self.limits;
         TID_SCAN_SETTINGS.with_lock(lock_timeout).with_statement(statement_timeout)
     }
 
-    /// Returns the condition for the selected rows of the current range. It is false once the scan is done.
+    /// Returns the condition for the selected rows of the current range. It is false once the scan
+    /// is done.
     pub fn current_rows(&self) -> Condition {
         let start = self.range_start;
         let end = self.range_start + self.range_blocks;
@@ -179,7 +183,8 @@ impl BlockScan {
         Condition::any(rows_in_range)
     }
 
-    /// Selects `columns` from the rows of the current range, and passes each result row to `on_row`.
+    /// Selects `columns` from the rows of the current range, and passes each result row to
+    /// `on_row`.
     pub async fn read(
         &mut self,
         session: &SqlSession,
@@ -195,16 +200,16 @@ impl BlockScan {
             .await
     }
 
-    /// Divides the length of the current range by `factor`, or by 2 if that is more. Returns false if the range already had the
-    /// minimum length.
+    /// Divides the length of the current range by `factor`, or by 2 if that is more. Returns false
+    /// if the range already had the minimum length.
     pub fn shrink(&mut self, factor: u64) -> bool {
         let before = self.range_blocks;
         self.resize_range(before / factor.max(2));
         self.range_blocks < before
     }
 
-    /// Moves to the next range. At the end of a segment, it fails with the code [`REWRITTEN`] if one of the files was rewritten
-    /// meanwhile, because the scan may then have missed rows.
+    /// Moves to the next range. At the end of a segment, it fails with the code [`REWRITTEN`] if
+    /// one of the files was rewritten meanwhile, because the scan may then have missed rows.
     pub async fn advance(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
@@ -222,7 +227,8 @@ impl BlockScan {
         Ok(())
     }
 
-    /// Sets the length of the range to `blocks`, within the limits, and resets the timing of the step.
+    /// Sets the length of the range to `blocks`, within the limits, and resets the timing of the
+    /// step.
     fn resize_range(&mut self, blocks: u64) {
         let file_count = self.segments.front().map_or(0, |it| it.files.len() as u64).max(1);
         self.range_blocks = blocks.min(self.limits.max_blocks / file_count).max(MIN_RANGE_BLOCKS);

@@ -9,8 +9,9 @@ use crate::outbox::MISSING_COLUMN_CODE;
 use crate::primitives::failure::Failure;
 
 impl Catalog {
-    /// Like [`Self::readable_tables`], but omits the tables that have a hold and are not selected. The fix for a selected one
-    /// ends with `how_to_select_others`, if there are tables without a hold.
+    /// Like [`Self::readable_tables`], but omits the tables that have a hold and are not selected.
+    /// The fix for a selected one ends with `how_to_select_others`, if there are tables without
+    /// a hold.
     pub fn readable_tables_for_selection(
         &self,
         source: &PostgresConfig,

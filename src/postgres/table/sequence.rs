@@ -18,12 +18,13 @@ pub struct UnorderedSequence {
 }
 
 impl UnorderedSequence {
-    /// Returns what is wrong with the sequence, and the fix. `has_seq_column` says that the table already has a column
-    /// named `seq`, so that a new one needs another name.
+    /// Returns what is wrong with the sequence, and the fix. `has_seq_column` says that the table
+    /// already has a column named `seq`, so that a new one needs another name.
     pub fn cause_and_fix(&self, table: &TableName, has_seq_column: bool) -> (String, String) {
         let Self { name, increment, cache, .. } = self;
-        // If the increment is wrong, the fix is to add a serial column, by which the relay then sorts. The increment itself must
-        // not change, because an application that allocates blocks of IDs depends on it.
+        // If the increment is wrong, the fix is to add a serial column, by which the relay then
+        // sorts. The increment itself must not change, because an application that
+        // allocates blocks of IDs depends on it.
         let column = if has_seq_column { "outbox_seq" } else { "seq" };
         let add_column_fix = format!(
             "`ALTER TABLE {} ADD COLUMN {column} bigserial`, and grant its writers USAGE on the new sequence (this \

@@ -1,32 +1,38 @@
 //! Detects that the server has restarted or failed over since the relay read its progress.
 //!
-//! A promoted standby that lagged, or a server after a crash, reuses transaction IDs. An earlier snapshot would count the
-//! rows of those transactions as processed, so it must be neither used nor stored there. The statements that read rows or
-//! write the state therefore include the condition of a [`ServerRun`].
+//! A promoted standby that lagged, or a server after a crash, reuses transaction IDs. An earlier
+//! snapshot would count the rows of those transactions as processed, so it must be neither used nor
+//! stored there. The statements that read rows or write the state therefore include the condition
+//! of a [`ServerRun`].
 
 use crate::postgres::client::{SqlSession, is_persistent};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
-/// The code of the failure that reports a restart or failover, after which only the stored state can be trusted.
+/// The code of the failure that reports a restart or failover, after which only the stored state
+/// can be trusted.
 pub const RESTARTED: &str = "restarted";
 
 const POSTMASTER_START_TIME: &str = "extract(epoch FROM pg_postmaster_start_time())";
-/// When the statistics were last reset. Recovery from a backend's crash changes this time, but not the postmaster's start time.
+/// When the statistics were last reset. Recovery from a backend's crash changes this time, but not
+/// the postmaster's start time.
 const STATISTICS_RESET_TIME: &str = "extract(epoch FROM pg_stat_get_bgwriter_stat_reset_time())";
 
 const ERROR_CONTEXT: &str = "identifying the server";
 
-/// One run of one server, from its start to its stop or crash. It holds an SQL condition that is true only in that run.
+/// One run of one server, from its start to its stop or crash. It holds an SQL condition that is
+/// true only in that run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerRun(String);
 
 impl ServerRun {
-    /// Identifies the current run of the server. Call this outside a transaction, which a failure of the first query would abort.
+    /// Identifies the current run of the server. Call this outside a transaction, which a failure
+    /// of the first query would abort.
     ///
-    /// Also call it before reading the stored state. Behind a pooler, the server can change between two statements, so the
-    /// opposite order could pair the old server's state with the new server's run.
+    /// Also call it before reading the stored state. Behind a pooler, the server can change between
+    /// two statements, so the opposite order could pair the old server's state with the new
+    /// server's run.
     pub async fn read(session: &SqlSession) -> Result<Self, Failure> {
         match Self::identify_by(
             session,
@@ -42,7 +48,8 @@ impl ServerRun {
         }
     }
 
-    /// Evaluates the SQL `expression`, whose text differs between runs, and returns the run that its current value identifies.
+    /// Evaluates the SQL `expression`, whose text differs between runs, and returns the run that
+    /// its current value identifies.
     async fn identify_by(session: &SqlSession, expression: &str) -> Result<Self, Failure> {
         let row = session.query_one(ERROR_CONTEXT, &format!("SELECT {expression}"), &[]).await?;
         Ok(Self::new(expression, row.get(0)))
@@ -62,7 +69,8 @@ impl ServerRun {
         &self.0
     }
 
-    /// Fails with [`RESTARTED`] unless `is_same_run`, which is what a query returned for [`Self::condition`].
+    /// Fails with [`RESTARTED`] unless `is_same_run`, which is what a query returned for
+    /// [`Self::condition`].
     pub fn require_same(is_same_run: bool) -> Result<(), Failure> {
         let message = "the server may have lost transactions: it restarted or failed over; resuming from `pgoutbox.relay`";
         if is_same_run { Ok(()) } else { Err(Failure::transient(message).code(RESTARTED)) }

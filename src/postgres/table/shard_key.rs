@@ -1,7 +1,7 @@
 //! Builds the SQL predicate that selects one shard's rows, from a hash of the *shard column*.
 //!
-//! The predicate serves as the row filter of the shard's publication, and in its queries. The shard column must be part of
-//! the ordering key, so that all events of a key belong to one shard.
+//! The predicate serves as the row filter of the shard's publication, and in its queries. The shard
+//! column must be part of the ordering key, so that all events of a key belong to one shard.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -19,14 +19,15 @@ pub struct ShardKey {
     pub column: String,
     /// `pg_attribute.attnum`.
     number: i16,
-    /// The name of PostgreSQL's hash function for the column's type. Hash partitioning depends on these functions, so
-    /// their results do not change between server versions.
+    /// The name of PostgreSQL's hash function for the column's type. Hash partitioning depends on
+    /// these functions, so their results do not change between server versions.
     pub function: String,
 }
 
 impl ShardKey {
-    /// Determines a table's shard key. Fails unless the column is part of the ordering key, and a row filter can hash it.
-    /// `columns` has the catalog's details of the columns of `shape`, in the same order.
+    /// Determines a table's shard key. Fails unless the column is part of the ordering key, and a
+    /// row filter can hash it. `columns` has the catalog's details of the columns of `shape`,
+    /// in the same order.
     pub(super) fn of(
         sharding: &Sharding,
         config: &TableConfig,
@@ -76,8 +77,9 @@ impl ShardKey {
         Ok(Self { column: column.name.clone(), number: column.number, function: function.into() })
     }
 
-    /// Returns the SQL condition for the rows of one shard. Every row belongs to exactly one shard: the hash is masked with
-    /// 2^31 - 1 so that its remainder is never negative, and a row whose shard column is NULL goes to shard 0.
+    /// Returns the SQL condition for the rows of one shard. Every row belongs to exactly one shard:
+    /// the hash is masked with 2^31 - 1 so that its remainder is never negative, and a row
+    /// whose shard column is NULL goes to shard 0.
     pub fn predicate(&self, Shard { index, count: shard_count }: Shard) -> String {
         let function = &self.function;
         let column = escape_identifier(&self.column);
@@ -85,14 +87,16 @@ impl ShardKey {
         format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {shard_count} = {index}")
     }
 
-    /// Whether both keys assign every row to the same shard. Columns are compared by `attnum`, because a renamed column
-    /// keeps its values, whereas a new column with the old name does not.
+    /// Whether both keys assign every row to the same shard. Columns are compared by `attnum`,
+    /// because a renamed column keeps its values, whereas a new column with the old name does
+    /// not.
     pub fn agrees_with(&self, other: &Self) -> bool {
         self.function == other.function && self.number == other.number
     }
 
-    /// Adapts the key to `table` in a logical copy of the database, such as a restored dump, which keeps column names but not their numbers.
-    /// A missing column gets the number 0, which matches no column.
+    /// Adapts the key to `table` in a logical copy of the database, such as a restored dump, which
+    /// keeps column names but not their numbers. A missing column gets the number 0, which
+    /// matches no column.
     #[must_use]
     pub fn for_logical_copy(&self, table: &Table) -> Self {
         Self {
@@ -116,7 +120,8 @@ mod tests {
                        (2147483647)::bigint) % (4)::bigint) = 1";
         let matches =
             |index, count| is_same_filter(printed, &key.predicate(Shard { index, count }));
-        // `printed` is the filter of shard 1 of 4, so it must match neither another index nor another number of shards.
+        // `printed` is the filter of shard 1 of 4, so it must match neither another index nor
+        // another number of shards.
         assert_eq!([matches(1, 4), matches(2, 4), matches(1, 3)], [true, false, false]);
     }
 }

@@ -1,7 +1,9 @@
-//! Represents PostgreSQL's `pg_snapshot` type (see "pg_snapshot Components" in its manual), without I/O.
+//! Represents PostgreSQL's `pg_snapshot` type (see "pg_snapshot Components" in its manual), without
+//! I/O.
 //!
-//! The relay stores snapshots to record which transactions it has processed. A snapshot *sees* a transaction that had
-//! ended when the snapshot was taken. Transaction IDs have 64 bits here, so they do not wrap around.
+//! The relay stores snapshots to record which transactions it has processed. A snapshot *sees* a
+//! transaction that had ended when the snapshot was taken. Transaction IDs have 64 bits here, so
+//! they do not wrap around.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,8 +14,8 @@ use serde::{Deserialize, Serialize};
 /// The lowest ID that PostgreSQL assigns to a transaction. The IDs below it are reserved.
 const FIRST_NORMAL_XID: u64 = 3;
 
-/// A snapshot, whose text form is `xmin:xmax:running,…`. It sees every transaction before `xmax`, except those that were
-/// running. The default sees none.
+/// A snapshot, whose text form is `xmin:xmax:running,…`. It sees every transaction before `xmax`,
+/// except those that were running. The default sees none.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PgSnapshot {
@@ -37,9 +39,11 @@ impl PgSnapshot {
         self.running.first().copied().unwrap_or(self.xmax)
     }
 
-    /// Widens a 32-bit transaction ID to 64 bits. The transaction must be from about the time of this snapshot.
+    /// Widens a 32-bit transaction ID to 64 bits. The transaction must be from about the time of
+    /// this snapshot.
     pub fn widen_xid(&self, xid: u32) -> u64 {
-        // IDs that are in use at the same time differ by less than 2^31, so the signed difference is their distance.
+        // IDs that are in use at the same time differ by less than 2^31, so the signed difference
+        // is their distance.
         let xmax_low_bits = u32::try_from(self.xmax & u64::from(u32::MAX)).unwrap_or_default();
         let distance = xid.wrapping_sub(xmax_low_bits).cast_signed();
         self.xmax.saturating_add_signed(distance.into())
@@ -49,7 +53,8 @@ impl PgSnapshot {
         xid < self.xmax && !self.running.contains(&xid)
     }
 
-    /// Returns the transactions that this snapshot lists as running, and that have ended according to `later`.
+    /// Returns the transactions that this snapshot lists as running, and that have ended according
+    /// to `later`.
     pub fn running_ended_by(&self, later: &Self) -> Vec<u64> {
         self.running.iter().copied().filter(|xid| later.sees(*xid)).collect()
     }
@@ -66,8 +71,9 @@ impl PgSnapshot {
         Self { xmax, running: running.collect::<BTreeSet<_>>().into_iter().collect() }
     }
 
-    /// Returns SQL conditions that together select the rows whose transaction, in the quoted column `xid_column`, this
-    /// snapshot does not see. No row meets two of them, and each can use an index.
+    /// Returns SQL conditions that together select the rows whose transaction, in the quoted column
+    /// `xid_column`, this snapshot does not see. No row meets two of them, and each can use an
+    /// index.
     pub fn unseen_conditions(&self, xid_column: &str) -> Vec<String> {
         let mut conditions = vec![format!("{xid_column} >= '{}'", self.xmax)];
         if !self.running.is_empty() {

@@ -29,13 +29,15 @@ impl Condition {
         &self.0
     }
 
-    /// Returns the text that [`Condition::from_sql`] was given. The caller must mind operator precedence.
+    /// Returns the text that [`Condition::from_sql`] was given. The caller must mind operator
+    /// precedence.
     pub fn without_parentheses(&self) -> &str {
         let inner = self.0.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
         inner.unwrap_or(&self.0)
     }
 
-    /// Selects the rows that are stored in the partition, inheritance child or plain table with this OID.
+    /// Selects the rows that are stored in the partition, inheritance child or plain table with
+    /// this OID.
     pub fn in_table(oid: u32) -> Self {
         Self::from_sql(format!("tableoid = {oid}::oid"))
     }

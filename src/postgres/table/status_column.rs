@@ -1,7 +1,9 @@
-//! Finds a table's status column, and builds the SQL that selects, orders, identifies and marks rows by it.
+//! Finds a table's status column, and builds the SQL that selects, orders, identifies and marks
+//! rows by it.
 //!
-//! The poller reads the unmarked rows together with an *identity* of each, and marks the rows with those identities once
-//! their events are settled. An identity must never match a row that was not read, because its event would be lost.
+//! The poller reads the unmarked rows together with an *identity* of each, and marks the rows with
+//! those identities once their events are settled. An identity must never match a row that was not
+//! read, because its event would be lost.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -19,14 +21,14 @@ const PROCESSED_AT: &str = "processed_at";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StatusColumn {
     pub column: String,
-    /// The column's configured values before and after a delivery, as `[unsent, sent]`. Without them, the column is NULL until the relay
-    /// sets it to the time of the delivery.
+    /// The column's configured values before and after a delivery, as `[unsent, sent]`. Without
+    /// them, the column is NULL until the relay sets it to the time of the delivery.
     pub values: Option<[String; 2]>,
 }
 
 impl StatusColumn {
-    /// Returns the configured status column, or else a nullable timestamp column `processed_at`. Fails if the configured
-    /// column is missing or is part of the event.
+    /// Returns the configured status column, or else a nullable timestamp column `processed_at`.
+    /// Fails if the configured column is missing or is part of the event.
     pub fn of(table: &Table) -> Result<Option<Self>, Failure> {
         let Some(MarkConfig { column, values }) = table.config.mark.clone() else {
             let column =
@@ -60,7 +62,8 @@ impl StatusColumn {
         }
     }
 
-    /// Returns this status column of `before` as it is called in `now`, if both descriptions give each row the same identity.
+    /// Returns this status column of `before` as it is called in `now`, if both descriptions give
+    /// each row the same identity.
     pub fn after_renames(&self, before: &Table, now: &Table) -> Option<Self> {
         if before.name != now.name || before.identity_columns() != now.identity_columns() {
             return None;
@@ -80,8 +83,8 @@ impl StatusColumn {
         }
     }
 
-    /// Returns an SQL condition for the marked rows. A row whose status is not one of the two `values`, such as `failed`, meets neither
-    /// this condition nor [`Self::is_unmarked_sql`].
+    /// Returns an SQL condition for the marked rows. A row whose status is not one of the two
+    /// `values`, such as `failed`, meets neither this condition nor [`Self::is_unmarked_sql`].
     pub fn is_marked_sql(&self) -> String {
         match &self.values {
             None => format!("{} IS NOT NULL", escape_identifier(&self.column)),
@@ -98,8 +101,8 @@ impl StatusColumn {
 }
 
 impl Table {
-    /// Returns the `ORDER BY` list for unmarked rows. Ordering by creation time needs a tiebreaker, because the rows of
-    /// one transaction share a timestamp, and their IDs may be random.
+    /// Returns the `ORDER BY` list for unmarked rows. Ordering by creation time needs a tiebreaker,
+    /// because the rows of one transaction share a timestamp, and their IDs may be random.
     pub fn unmarked_order_sql(&self) -> String {
         match (&self.order_column, self.created_at_sql()) {
             (None, Some(created_at)) => format!("{created_at}, {}", self.tiebreaker_sql()),
@@ -107,8 +110,9 @@ impl Table {
         }
     }
 
-    /// Returns the `ORDER BY` list for rows with the same timestamp: a numeric ID, or else the number of the inserting
-    /// statement within its transaction (`cmin`) and the physical location (`ctid`).
+    /// Returns the `ORDER BY` list for rows with the same timestamp: a numeric ID, or else the
+    /// number of the inserting statement within its transaction (`cmin`) and the physical
+    /// location (`ctid`).
     pub fn tiebreaker_sql(&self) -> String {
         match self.has_numeric_id() {
             true => escape_identifier(&self.id_column),
@@ -129,8 +133,9 @@ impl Table {
 
     /// Returns an SQL expression whose text identifies one row, so that no unread row is marked.
     ///
-    /// It uses a unique key, or else [`Self::substitute_key`]. If there is neither, or the key has a NULL, it identifies
-    /// the physical row version: a row that is updated while in flight then stays unmarked, and is redelivered.
+    /// It uses a unique key, or else [`Self::substitute_key`]. If there is neither, or the key has
+    /// a NULL, it identifies the physical row version: a row that is updated while in flight
+    /// then stays unmarked, and is redelivered.
     pub fn row_identity_sql(&self) -> String {
         let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
         let key = self.unique_key.as_ref().map(|columns| {
@@ -141,9 +146,11 @@ impl Table {
             return version.to_owned();
         };
 
-        // After a row is deleted, a new row can get the same key and order value. To distinguish the two, the identity also includes
-        // every column that shows when the row was inserted, and the table's file node, which `TRUNCATE` changes. A table rewrite
-        // changes the file node too, so the rows in flight at that time stay unmarked, and are redelivered.
+        // After a row is deleted, a new row can get the same key and order value. To distinguish
+        // the two, the identity also includes every column that shows when the row was
+        // inserted, and the table's file node, which `TRUNCATE` changes. A table rewrite
+        // changes the file node too, so the rows in flight at that time stay unmarked, and are
+        // redelivered.
         let insert_columns = [
             self.order_sql(),
             self.created_at_sql(),
@@ -156,7 +163,8 @@ impl Table {
         )
     }
 
-    /// Returns the `attnum` and type of each column on which [`Table::row_identity_sql`] can depend.
+    /// Returns the `attnum` and type of each column on which [`Table::row_identity_sql`] can
+    /// depend.
     fn identity_columns(&self) -> Vec<(i16, u32)> {
         let names =
             self.unique_key.iter().flatten().chain(&self.order_column).chain(&self.xid_column);
@@ -165,16 +173,19 @@ impl Table {
         columns.map(|column| (column.number, column.type_oid)).collect()
     }
 
-    /// Whether [`Table::row_identity_sql`] is the row version, which any `UPDATE` of the row changes.
+    /// Whether [`Table::row_identity_sql`] is the row version, which any `UPDATE` of the row
+    /// changes.
     pub fn is_identified_by_version(&self) -> bool {
         self.unique_key.is_none() && self.substitute_key().is_none()
     }
 
-    /// Returns the SQL list that stands in for a unique key: the order column and the hash of the event.
+    /// Returns the SQL list that stands in for a unique key: the order column and the hash of the
+    /// event.
     ///
-    /// Several rows can have the same values in this list. But the identity also includes the creation time and the `xid`, and
-    /// rows that agree in all of these are duplicates of one event, so marking them together loses nothing.
-    /// Returns `None` if the table has no order column, or has neither a creation time nor an `xid` column.
+    /// Several rows can have the same values in this list. But the identity also includes the
+    /// creation time and the `xid`, and rows that agree in all of these are duplicates of one
+    /// event, so marking them together loses nothing. Returns `None` if the table has no order
+    /// column, or has neither a creation time nor an `xid` column.
     fn substitute_key(&self) -> Option<String> {
         if self.xid_column.is_none() && self.created_at_sql().is_none() {
             return None;
@@ -182,10 +193,11 @@ impl Table {
         Some(format!("{}, {}", self.order_sql()?, self.event_hash_sql()))
     }
 
-    /// Returns an SQL expression for a hash of the row's event, as text. It distinguishes rows that have the same key
-    /// after a `DELETE` and a sequence reset.
+    /// Returns an SQL expression for a hash of the row's event, as text. It distinguishes rows that
+    /// have the same key after a `DELETE` and a sequence reset.
     pub fn event_hash_sql(&self) -> String {
-        // The hash covers the columns with a role and the creation time, because the others may be updated.
+        // The hash covers the columns with a role and the creation time, because the others may be
+        // updated.
         let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));
         let names = Vec::from_iter(columns.map(|column| escape_identifier(&column.name)));
         format!("hashtextextended(ROW({})::text, 0)::text", names.join(", "))

@@ -1,15 +1,16 @@
 //! Classifies a failed delivery in terms that the core can act on for any broker.
 //!
-//! A sink can give a [`Failure`] a *scope*, which says what is at fault, and a *kind*, which says how the delivery
-//! failed. If they are not set, they are derived from the failure's error code and its [`FailureClass`], such as
-//! transient or poison. That also serves a failure that is loaded with a parked event: the database stores its class and
-//! code, but not its scope or kind.
+//! A sink can give a [`Failure`] a *scope*, which says what is at fault, and a *kind*, which says
+//! how the delivery failed. If they are not set, they are derived from the failure's error code and
+//! its [`FailureClass`], such as transient or poison. That also serves a failure that is loaded
+//! with a parked event: the database stores its class and code, but not its scope or kind.
 
 use std::time::Duration;
 
 use super::{Failure, FailureClass};
 
-/// The error code of an event that has not failed itself, but waits behind an earlier event of its ordering key.
+/// The error code of an event that has not failed itself, but waits behind an earlier event of its
+/// ordering key.
 pub const BEHIND_EARLIER_EVENT: &str = "behind";
 
 /// What is at fault for a failed delivery.
@@ -38,8 +39,8 @@ pub enum FailureKind {
     TimedOut,
 }
 
-/// The details that a sink has added to a failure, which keeps them in `parts.delivery`. If the scope or the kind is
-/// `None`, `default_scope_and_kind` supplies it.
+/// The details that a sink has added to a failure, which keeps them in `parts.delivery`. If the
+/// scope or the kind is `None`, `default_scope_and_kind` supplies it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Classification {
     scope: Option<FailureScope>,
@@ -63,7 +64,8 @@ impl Failure {
         self
     }
 
-    /// Records that the destination wants no requests for `delay`, and sets the kind to `Throttled`.
+    /// Records that the destination wants no requests for `delay`, and sets the kind to
+    /// `Throttled`.
     #[must_use]
     pub fn with_retry_after(mut self, delay: Duration) -> Self {
         self.parts.delivery.retry_after = Some(delay);
@@ -81,8 +83,9 @@ impl Failure {
         self
     }
 
-    /// Records that the event was transmitted but got no valid response, so that its delivery is in doubt. It also sets
-    /// the error code to `unconfirmed`, which refers to the receiver's missing answer and not to the source's position.
+    /// Records that the event was transmitted but got no valid response, so that its delivery is in
+    /// doubt. It also sets the error code to `unconfirmed`, which refers to the receiver's
+    /// missing answer and not to the source's position.
     #[must_use]
     pub fn unacknowledged(self) -> Self {
         self.code("unconfirmed").with_kind(FailureKind::TimedOut).in_doubt()
@@ -110,20 +113,24 @@ impl Failure {
         self.scope() == FailureScope::Event
     }
 
-    /// Whether the receiver was unreachable, overloaded or did not answer, as opposed to rejecting the event.
+    /// Whether the receiver was unreachable, overloaded or did not answer, as opposed to rejecting
+    /// the event.
     pub fn is_unavailability(&self) -> bool {
         self.kind() != FailureKind::Rejected
     }
 
-    /// Derives a scope and a kind from the failure's class and error code, for use where the sink has not set them.
+    /// Derives a scope and a kind from the failure's class and error code, for use where the sink
+    /// has not set them.
     fn default_scope_and_kind(&self) -> (FailureScope, FailureKind) {
         match (self.class(), self.error_code()) {
-            // A timestamp that Kafka rejects today may be accepted tomorrow. The event is at fault, but is not poison.
+            // A timestamp that Kafka rejects today may be accepted tomorrow. The event is at fault,
+            // but is not poison.
             (FailureClass::Poison, _) | (_, Some("INVALID_TIMESTAMP")) => {
                 (FailureScope::Event, FailureKind::Rejected)
             }
-            // The Kafka sink reports `maybe_too_large` if it only suspects that an event exceeds a size limit.
-            // An event that waits behind an earlier one has not failed itself. Neither code shows what is at fault.
+            // The Kafka sink reports `maybe_too_large` if it only suspects that an event exceeds a
+            // size limit. An event that waits behind an earlier one has not failed
+            // itself. Neither code shows what is at fault.
             (_, Some("maybe_too_large" | BEHIND_EARLIER_EVENT)) => {
                 (FailureScope::Unknown, FailureKind::Rejected)
             }

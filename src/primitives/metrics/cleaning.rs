@@ -1,5 +1,6 @@
-//! Defines the metrics of retention, which deletes old rows. If an outbox table has one PostgreSQL partition per day,
-//! retention can drop whole partitions, and the metrics also show whether the next day's partition exists.
+//! Defines the metrics of retention, which deletes old rows. If an outbox table has one PostgreSQL
+//! partition per day, retention can drop whole partitions, and the metrics also show whether the
+//! next day's partition exists.
 
 use prometheus::{IntCounter, IntGauge, Registry};
 
@@ -9,7 +10,8 @@ use super::register;
 pub struct CleaningMetrics {
     pub rows_deleted: IntCounter,
     pub partitions_dropped: IntCounter,
-    /// The number of rows that are kept past their retention period, because they may be unprocessed or cannot be deleted.
+    /// The number of rows that are kept past their retention period, because they may be
+    /// unprocessed or cannot be deleted.
     pub overdue_rows: IntGauge,
     /// The number of tables with daily partitions that lack a partition for tomorrow.
     pub missing_partitions: IntGauge,

@@ -1,11 +1,13 @@
-//! Estimates percentiles of the delivery latency, so that pgoutbox can show them without a Prometheus server. The histogram
-//! has the same buckets as the metric `delivery_seconds`.
+//! Estimates percentiles of the delivery latency, so that pgoutbox can show them without a
+//! Prometheus server. The histogram has the same buckets as the metric `delivery_seconds`.
 //!
-//! Every estimate is a latency that was measured. Interpolating within a bucket would turn a delay of three minutes into one of nine.
+//! Every estimate is a latency that was measured. Interpolating within a bucket would turn a delay
+//! of three minutes into one of nine.
 
 use super::LATENCY_BOUNDS_SECONDS;
 
-/// There is one bucket for each upper bound, and an overflow bucket for the latencies above all bounds.
+/// There is one bucket for each upper bound, and an overflow bucket for the latencies above all
+/// bounds.
 const BUCKET_COUNT: usize = LATENCY_BOUNDS_SECONDS.len() + 1;
 
 /// The deliveries in each latency bucket. Unlike Prometheus' counts, these are not cumulative.
@@ -43,8 +45,9 @@ impl LatencyHistogram {
         self.0.iter().map(|bucket| bucket.deliveries).sum()
     }
 
-    /// Returns a latency in seconds that `fraction` (0 to 1) of the deliveries did not exceed: the highest one in the bucket
-    /// that contains this quantile. Returns `None` if the histogram is empty.
+    /// Returns a latency in seconds that `fraction` (0 to 1) of the deliveries did not exceed: the
+    /// highest one in the bucket that contains this quantile. Returns `None` if the histogram
+    /// is empty.
     pub fn quantile(&self, fraction: f64) -> Option<f64> {
         let rank = self.count() as f64 * fraction;
         let mut deliveries = 0.0;

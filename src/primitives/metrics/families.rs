@@ -1,5 +1,6 @@
-//! Lists all registered metric families, for the tests of alert rules, dashboards and documentation. Those tests cannot
-//! get the list from a scrape, because a scrape omits the families that have no samples yet.
+//! Lists all registered metric families, for the tests of alert rules, dashboards and
+//! documentation. Those tests cannot get the list from a scrape, because a scrape omits the
+//! families that have no samples yet.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ static REGISTERED_FAMILIES: Mutex<BTreeMap<String, Family>> = Mutex::new(BTreeMa
 /// One metric family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// The name, including the prefix `pgoutbox_`. A histogram's samples add the suffix `_bucket`, `_sum` or `_count`.
+    /// The name, including the prefix `pgoutbox_`. A histogram's samples add the suffix `_bucket`,
+    /// `_sum` or `_count`.
     pub name: String,
     /// `counter`, `gauge` or `histogram`, as in Prometheus' text format.
     pub kind: String,

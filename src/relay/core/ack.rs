@@ -1,13 +1,15 @@
 //! Decides how far the source may be confirmed.
 //!
 //! A source can only be told "everything up to here is safe", and brokers acknowledge out of order.
-//! So events are numbered in commit order, and a position is confirmed once every event before it is
-//! settled. Only two kinds of position are confirmed: that of a commit, and one that an idle source reports between
-//! transactions. A position inside a transaction never is, so that a restart cannot lose the rest of the transaction.
+//! So events are numbered in commit order, and a position is confirmed once every event before it
+//! is settled. Only two kinds of position are confirmed: that of a commit, and one that an idle
+//! source reports between transactions. A position inside a transaction never is, so that a restart
+//! cannot lose the rest of the transaction.
 //!
-//! An event that was settled by a write to the store, such as parking it, is confirmed only once that write is *durable*,
-//! which means that it would survive a database failover. The write's *barrier* is the position that must be durable for
-//! this. The barrier is met when the source's stream reaches it, or when the store reports it as durable.
+//! An event that was settled by a write to the store, such as parking it, is confirmed only once
+//! that write is *durable*, which means that it would survive a database failover. The write's
+//! *barrier* is the position that must be durable for this. The barrier is met when the source's
+//! stream reaches it, or when the store reports it as durable.
 //!
 //! There is no clock and no I/O.
 
@@ -18,8 +20,9 @@ use std::collections::VecDeque;
 use self::bitmap::SettledBitmap;
 use crate::outbox::Position;
 
-/// Beyond this many pending positions, every second one is dropped. This bounds the memory while one event is stuck.
-/// Dropping a position is safe, because confirming any later position covers it too.
+/// Beyond this many pending positions, every second one is dropped. This bounds the memory while
+/// one event is stuck. Dropping a position is safe, because confirming any later position covers it
+/// too.
 const MAX_PENDING_POSITIONS: usize = 64 * 1024;
 
 /// Tracks which events of one session are settled, and derives the position that may be confirmed.
@@ -28,7 +31,8 @@ pub struct AckTracker {
     events: SettledBitmap,
     /// The positions that cannot be confirmed yet, oldest first.
     pending: VecDeque<PendingPosition>,
-    /// Each entry is an event number and a barrier. Nothing past that event is confirmed until the barrier is durable.
+    /// Each entry is an event number and a barrier. Nothing past that event is confirmed until the
+    /// barrier is durable.
     barriers: Vec<(u64, Position)>,
     /// Every write up to here is known to be durable. This can be far ahead of `received`.
     durable: Position,
@@ -74,15 +78,17 @@ impl AckTracker {
         self.events.settle(event);
     }
 
-    /// Keeps the event with this number, and all later ones, from being confirmed until `barrier` is
-    /// [durable](Self::on_durable). The caller has either parked the event, or removed earlier events of its key from the
-    /// store. Until then, a failover could undo that write.
+    /// Keeps the event with this number, and all later ones, from being confirmed until `barrier`
+    /// is [durable](Self::on_durable). The caller has either parked the event, or removed
+    /// earlier events of its key from the store. Until then, a failover could undo that write.
     ///
-    /// The barrier only has to be durable. Requiring that all events before it are settled too could stop confirmation for good: further
-    /// events commit between an event and its barrier. If those are also parked, they have still later barriers, so each barrier would
+    /// The barrier only has to be durable. Requiring that all events before it are settled too
+    /// could stop confirmation for good: further events commit between an event and its
+    /// barrier. If those are also parked, they have still later barriers, so each barrier would
     /// wait for the next.
     pub fn add_barrier(&mut self, event: u64, barrier: Position) {
-        // An entry is redundant if another one has the same or an earlier event, and the same or a later barrier.
+        // An entry is redundant if another one has the same or an earlier event, and the same or a
+        // later barrier.
         self.barriers.retain(|(known_event, known_barrier)| {
             *known_event < event || *known_barrier > barrier
         });
@@ -100,18 +106,21 @@ impl AckTracker {
         self.add_barrier(self.events.next_number(), barrier);
     }
 
-    /// Closes the open transaction. `position` is just after its commit, so confirming it confirms the whole transaction.
+    /// Closes the open transaction. `position` is just after its commit, so confirming it confirms
+    /// the whole transaction.
     pub fn commit(&mut self, position: Position) {
         self.in_transaction = false;
         self.on_position(position);
     }
 
-    /// Records that every event up to `position` has been registered. A call within a transaction is ignored.
+    /// Records that every event up to `position` has been registered. A call within a transaction
+    /// is ignored.
     pub fn on_position(&mut self, position: Position) {
         if !self.in_transaction {
             self.received = self.received.max(position);
-            // Any position that the source sends is durable. PostgreSQL streams WAL to the relay only after the failover
-            // standbys, which `synchronized_standby_slots` lists, have received it.
+            // Any position that the source sends is durable. PostgreSQL streams WAL to the relay
+            // only after the failover standbys, which `synchronized_standby_slots`
+            // lists, have received it.
             self.on_durable(position);
 
             let next_event = self.events.next_number();
@@ -133,13 +142,14 @@ impl AckTracker {
         }
     }
 
-    /// Records that every write up to `position` is durable, whether or not the events before it have been read.
+    /// Records that every write up to `position` is durable, whether or not the events before it
+    /// have been read.
     pub fn on_durable(&mut self, position: Position) {
         self.durable = self.durable.max(position);
     }
 
-    /// Whether the oldest pending position has all its events settled. After [`Self::advance`], this means that only an
-    /// unmet barrier keeps it from being confirmed.
+    /// Whether the oldest pending position has all its events settled. After [`Self::advance`],
+    /// this means that only an unmet barrier keeps it from being confirmed.
     pub fn awaits_barrier(&self) -> bool {
         self.pending.front().is_some_and(|pending| {
             pending.next_event <= self.oldest_unsettled().unwrap_or(self.events.next_number())
@@ -185,7 +195,8 @@ impl AckTracker {
         self.events.oldest_unsettled()
     }
 
-    /// Counts the oldest unsettled event and all later events, settled or not. A restart would read these again.
+    /// Counts the oldest unsettled event and all later events, settled or not. A restart would read
+    /// these again.
     pub fn events_since_oldest_unsettled(&self) -> u64 {
         self.oldest_unsettled().map_or(0, |oldest| self.events.next_number() - oldest)
     }
@@ -199,7 +210,8 @@ mod tests {
 
     /// The position at the LSN `offset` of a streaming source.
     fn at(offset: u64) -> Position {
-        // The sequence counts the rows that polling or a backfill has read, so it is always 0 in a stream.
+        // The sequence counts the rows that polling or a backfill has read, so it is always 0 in a
+        // stream.
         let sequence = 0;
         Position::new(offset, sequence)
     }
@@ -224,7 +236,8 @@ mod tests {
         acks.begin_transaction();
         let events = [(); 3].map(|()| acks.register_event());
         acks.commit(at(10));
-        // The events settle in reverse order. Until event 0 does, a restart would redeliver all three.
+        // The events settle in reverse order. Until event 0 does, a restart would redeliver all
+        // three.
         for (event, confirmed, redeliveries) in [(2, 1, 3), (1, 1, 3), (0, 10, 0)] {
             acks.settle(events[event]);
             acks.advance();
@@ -244,7 +257,8 @@ mod tests {
             acks.register_event();
             acks.commit(at(end));
         }
-        // Event 1 was parked by a write whose barrier is 35, so only the commit of event 0 may be confirmed until then.
+        // Event 1 was parked by a write whose barrier is 35, so only the commit of event 0 may be
+        // confirmed until then.
         (0..3).for_each(|event| acks.settle(event));
         acks.add_barrier(1, at(35));
         acks.advance();
@@ -270,15 +284,17 @@ mod tests {
             acks.begin_transaction();
             acks.register_event();
             acks.commit(at(10 * event + 10));
-            // Each event is parked five commits after its own, with a barrier just past the latest commit.
+            // Each event is parked five commits after its own, with a barrier just past the latest
+            // commit.
             if let Some(parked) = event.checked_sub(5) {
                 acks.add_barrier(parked, at(10 * event + 15));
                 acks.settle(parked);
             }
             acks.advance();
         }
-        // Event `n` commits at `10 * n + 10`, so the stream has reached 1000. Event 94 was parked last, and its barrier of 1005 is unmet.
-        // Confirmation therefore stops at the commit of event 93.
+        // Event `n` commits at `10 * n + 10`, so the stream has reached 1000. Event 94 was parked
+        // last, and its barrier of 1005 is unmet. Confirmation therefore stops at the
+        // commit of event 93.
         assert_eq!(acks.confirmed(), at(940));
     }
 
@@ -299,7 +315,8 @@ mod tests {
         assert_eq!((acks.confirmed(), acks.events_since_oldest_unsettled()), (at(1), end));
         assert!(acks.pending.len() <= MAX_PENDING_POSITIONS);
 
-        // The last commit may be among the dropped positions, so the check allows a margin of 64 commits.
+        // The last commit may be among the dropped positions, so the check allows a margin of 64
+        // commits.
         acks.settle(0);
         acks.advance();
         assert!(acks.confirmed() >= at(end - 64));
@@ -314,7 +331,8 @@ mod tests {
         Progress,
         /// The event with this number, modulo the number of events, is delivered.
         Settle(usize),
-        /// An event, chosen as for `Settle`, is parked with a barrier that lies this far after the last position.
+        /// An event, chosen as for `Settle`, is parked with a barrier that lies this far after the
+        /// last position.
         Write(usize, u64),
         /// The store reports that writes are durable up to this far after the last position.
         Durable(u64),

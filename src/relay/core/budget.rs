@@ -1,7 +1,7 @@
 //! A token bucket that limits the rate of retries, however many keys fail.
 //!
-//! Each retry takes one token. Instead of counting tokens, the bucket stores the time at which it will be full again.
-//! Taking a token moves that time one interval into the future.
+//! Each retry takes one token. Instead of counting tokens, the bucket stores the time at which it
+//! will be full again. Taking a token moves that time one interval into the future.
 
 use std::time::Duration;
 
@@ -69,7 +69,8 @@ mod tests {
             }
             taken
         };
-        // The bucket starts with 5 tokens, gains 2 in two seconds, and is capped at 5 after a minute.
+        // The bucket starts with 5 tokens, gains 2 in two seconds, and is capped at 5 after a
+        // minute.
         assert_eq!([0, 2, 60].map(|seconds| drain(&mut budget, seconds)), [5, 2, 5]);
 
         // Eight successes of a quarter token each add two tokens, although no time passes.

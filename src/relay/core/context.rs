@@ -1,4 +1,5 @@
-//! Bundles the state of a session that intake, parking and resend all use. They pass it around as `cx`.
+//! Bundles the state of a session that intake, parking and resend all use. They pass it around as
+//! `cx`.
 
 use super::ack::AckTracker;
 use super::interface::Now;
@@ -14,7 +15,8 @@ use crate::primitives::sabotage::{self, Fault};
 pub(super) struct Context<'a> {
     /// The time of the current step.
     pub(super) now: Now,
-    /// From this time on, another instance may own the stream. `None` means that ownership does not expire.
+    /// From this time on, another instance may own the stream. `None` means that ownership does
+    /// not expire.
     pub(super) owned_until: Option<Now>,
     pub(super) pipeline: &'a mut Pipeline,
     pub(super) acks: AckTracker,
@@ -24,7 +26,8 @@ pub(super) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Starts a session in which everything up to `start` is settled. Receipts are kept only if `stores_receipts` is set.
+    /// Starts a session in which everything up to `start` is settled. Receipts are kept only if
+    /// `stores_receipts` is set.
     pub(super) fn new(
         pipeline: &'a mut Pipeline,
         start: Position,

@@ -78,7 +78,8 @@ impl Dispatch {
         Self { sinks: Vec::new(), max_rate, journal, jitter: SmallRng::seed_from_u64(seed) }
     }
 
-    /// Adds a sink that reports through `mailbox`. Sinks must be added in the order of the configuration.
+    /// Adds a sink that reports through `mailbox`. Sinks must be added in the order of the
+    /// configuration.
     pub fn add_sink(
         &mut self,
         name: String,
@@ -109,11 +110,13 @@ impl Dispatch {
         }
     }
 
-    /// Enables OpenTelemetry spans for the sink that was added last. `system` is their `messaging.system` attribute.
+    /// Enables OpenTelemetry spans for the sink that was added last. `system` is their
+    /// `messaging.system` attribute.
     pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str, routes: &[RouteConfig]) {
         if let Some(sink) = self.sinks.last_mut() {
-            // A destination template such as `/orders/{id}` yields countless destinations, so its spans are named after the
-            // template instead. `template_with_id` returns such a template, and `None` for any other.
+            // A destination template such as `/orders/{id}` yields countless destinations, so its
+            // spans are named after the template instead. `template_with_id` returns
+            // such a template, and `None` for any other.
             let templates = routes
                 .iter()
                 .map(|route| route.target.template_with_id().map(Into::into))
@@ -131,7 +134,8 @@ impl Dispatch {
         self.sinks().map(SinkDispatcher::status_between_sessions).collect()
     }
 
-    /// Withdraws the events that paused sinks still have in flight, and fills in each pause's `is_drained` and `in_doubt`.
+    /// Withdraws the events that paused sinks still have in flight, and fills in each pause's
+    /// `is_drained` and `in_doubt`.
     pub fn drain_between_sessions(&mut self, pauses: &mut [PausedSink]) {
         for sink in &mut self.sinks {
             if let Some(pause) = pauses.iter_mut().find(|pause| pause.sink == sink.name) {
@@ -140,15 +144,18 @@ impl Dispatch {
         }
     }
 
-    /// Makes the Kafka sinks use the new partition count of each topic whose count has changed. This moves keys to other lanes.
+    /// Makes the Kafka sinks use the new partition count of each topic whose count has changed.
+    /// This moves keys to other lanes.
     ///
-    /// Call it only between sessions, when all unconfirmed events are about to be read and sent again from the beginning.
-    /// Otherwise an event could reach its new partition after later events of its key.
+    /// Call it only between sessions, when all unconfirmed events are about to be read and sent
+    /// again from the beginning. Otherwise an event could reach its new partition after later
+    /// events of its key.
     pub fn apply_new_lanes(&mut self) {
         self.sinks_mut().for_each(|dispatcher| dispatcher.sink.adopt_new_lanes());
     }
 
-    /// Whether a topic's partition count has changed, and [`Self::apply_new_lanes`] has not applied that yet.
+    /// Whether a topic's partition count has changed, and [`Self::apply_new_lanes`] has not applied
+    /// that yet.
     pub(super) fn has_new_lanes(&self) -> bool {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
@@ -209,7 +216,8 @@ impl Dispatch {
         self.sinks().map(SinkDispatcher::unsettled_count).sum()
     }
 
-    /// Handles the reports in all mailboxes, and adds the settled and rejected events to `outcomes`, for parking.
+    /// Handles the reports in all mailboxes, and adds the settled and rejected events to
+    /// `outcomes`, for parking.
     pub(super) fn collect_reports(
         &mut self,
         router: &Router,
@@ -222,16 +230,18 @@ impl Dispatch {
         }
     }
 
-    /// Hands each sink the events that it may send now. Returns the next time at which a backoff, adaptive batching or
-    /// the rate limit releases an event, if any of them delays one.
+    /// Hands each sink the events that it may send now. Returns the next time at which a backoff,
+    /// adaptive batching or the rate limit releases an event, if any of them delays one.
     ///
-    /// `load` says how the relay is keeping up with its source, which determines whether events may be delayed for batching.
+    /// `load` says how the relay is keeping up with its source, which determines whether events may
+    /// be delayed for batching.
     pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
         self.sinks_mut().for_each(|dispatcher| dispatcher.dispatch(load, now));
         self.sinks().filter_map(SinkDispatcher::next_due).min()
     }
 
-    /// Updates the per-destination statistics of the web UI, which are collected only while somebody has it open.
+    /// Updates the per-destination statistics of the web UI, which are collected only while
+    /// somebody has it open.
     pub(super) fn update_traffic_statistics(&mut self, now: Instant) {
         if self.journal.is_watched() {
             let traffic = self.sinks_mut().flat_map(|dispatcher| dispatcher.traffic(now)).collect();

@@ -1,7 +1,8 @@
 //! Remembers the events that are in doubt.
 //!
-//! Each sink's dispatcher adds the events that it transmitted without learning the outcome. If an operator later skips such
-//! an event, consumers may still receive it, so the reply to `parked skip` says how many skipped events are in doubt.
+//! Each sink's dispatcher adds the events that it transmitted without learning the outcome. If an
+//! operator later skips such an event, consumers may still receive it, so the reply to `parked
+//! skip` says how many skipped events are in doubt.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -21,8 +22,9 @@ pub(super) struct InDoubtEvents {
     exact: HashSet<Place, FixedState>,
     /// Every place in this range counts as in doubt, in addition to those in `exact`.
     range: Option<RangeInclusive<Place>>,
-    /// A Bloom filter of the table name and ID of each event in doubt, which recognizes a row that is read again at another
-    /// place. Its bit array is stored sparsely, as a map from the index of each nonzero word to its 64 bits.
+    /// A Bloom filter of the table name and ID of each event in doubt, which recognizes a row that
+    /// is read again at another place. Its bit array is stored sparsely, as a map from the
+    /// index of each nonzero word to its 64 bits.
     id_filter: HashMap<u16, u64, FixedState>,
 }
 
@@ -34,8 +36,9 @@ impl InDoubtEvents {
         self.add_place(unsettled.place);
     }
 
-    /// Adds `place` if an event with this table and ID is already in doubt. Polling and backfills give a row a new place
-    /// each time that they read it, so a row that was sent under its old place must count as in doubt under the new one too.
+    /// Adds `place` if an event with this table and ID is already in doubt. Polling and backfills
+    /// give a row a new place each time that they read it, so a row that was sent under its old
+    /// place must count as in doubt under the new one too.
     pub(super) fn add_place_if_in_doubt(&mut self, row: &OutboxEvent, id: &str, place: Place) {
         let (word_index, mask) = filter_bit(row, id);
         if self.id_filter.get(&word_index).is_some_and(|bits| bits & mask != 0) {
@@ -63,7 +66,8 @@ impl InDoubtEvents {
     }
 }
 
-/// Locates an event in the Bloom filter. Returns the index of its word, and a mask with its bit in that word.
+/// Locates an event in the Bloom filter. Returns the index of its word, and a mask with its bit in
+/// that word.
 fn filter_bit(row: &OutboxEvent, id: &str) -> (u16, u64) {
     let name = (&row.shape.schema, &row.shape.table, id);
     // Two bytes of the hash select the word, and the third selects the bit.

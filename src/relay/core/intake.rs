@@ -3,9 +3,10 @@
 //! The core passes every batch to [`Intake::accept`]. An event then goes to its sink, or to the
 //! [`Parker`] if it cannot be routed or must wait behind an earlier event.
 //!
-//! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the changes for a destination
-//! that accepts events. Changes that it sees, or that arrive after intake has stopped, are *discarded*: no later position is
-//! confirmed, so the next session reads them again.
+//! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the
+//! changes for a destination that accepts events. Changes that it sees, or that arrive after intake
+//! has stopped, are *discarded*: no later position is confirmed, so the next session reads them
+//! again.
 //!
 //! While an operator's resend repeats the old events of a key, consumers must still receive its
 //! newest event last. Each live event of that key therefore passes through
@@ -33,8 +34,8 @@ use crate::relay::report::journal::SampledOutcome;
 use crate::relay::source::{Batch, Change};
 use crate::routing::{RouteIndex, Routed, RoutedEvent};
 
-/// A transaction that arrives this long after its commit shows a backlog. The backlog counts as over when a transaction
-/// arrives in time, or when none has arrived for this long.
+/// A transaction that arrives this long after its commit shows a backlog. The backlog counts as
+/// over when a transaction arrives in time, or when none has arrived for this long.
 const BACKLOG_THRESHOLD: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
@@ -79,7 +80,8 @@ impl Intake {
         self.lookahead.is_some()
     }
 
-    /// Hands the rest of the session's changes to a lookahead, unless there already is one or intake has stopped.
+    /// Hands the rest of the session's changes to a lookahead, unless there already is one or
+    /// intake has stopped.
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
         if self.lookahead.is_none() && self.halt_reason.is_none() && !self.needs_reopen {
             info!(
@@ -90,7 +92,8 @@ impl Intake {
         }
     }
 
-    /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read on for lack of window memory.
+    /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read
+    /// on for lack of window memory.
     pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
         let rejected = parker.take_rejected_probes();
         let Some(lookahead) = &mut self.lookahead else { return false };
@@ -98,8 +101,9 @@ impl Intake {
         lookahead.is_starved(cx)
     }
 
-    /// Whether more changes should be read. A session that is about to end still reads the open transaction to its commit,
-    /// so that the transaction can be confirmed and is not redelivered.
+    /// Whether more changes should be read. A session that is about to end still reads the open
+    /// transaction to its commit, so that the transaction can be confirmed and is not
+    /// redelivered.
     pub(super) fn wants_changes(&self, cx: &Context<'_>) -> bool {
         if let Some(lookahead) = &self.lookahead {
             return cx.shutdown.is_running() && lookahead.wants_changes();
@@ -110,7 +114,8 @@ impl Intake {
             && (cx.shutdown.is_running() || finishes_transaction)
     }
 
-    /// Handles the changes of a batch in order. If intake stops partway, the rest of the batch is discarded.
+    /// Handles the changes of a batch in order. If intake stops partway, the rest of the batch is
+    /// discarded.
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
         if self.is_looking_ahead() {
             return self.feed_lookahead(cx, parker, batch);
@@ -121,7 +126,8 @@ impl Intake {
                 return;
             }
             match change {
-                // `ordinal` is the index of the first event that follows. `read_from` says whether it comes from the WAL or a table.
+                // `ordinal` is the index of the first event that follows. `read_from` says whether
+                // it comes from the WAL or a table.
                 Change::Begin(transaction, ordinal, read_from) => {
                     self.transaction = transaction;
                     self.ordinal = ordinal;
@@ -129,7 +135,8 @@ impl Intake {
                     let is_late =
                         cx.now.wall.seconds_since(committed) > BACKLOG_THRESHOLD.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
-                    // A resend reads from the table, so it may have to wait until this transaction is visible to queries.
+                    // A resend reads from the table, so it may have to wait until this transaction
+                    // is visible to queries.
                     cx.resending.on_transaction(transaction.id(), read_from);
                     cx.acks.begin_transaction();
                 }
@@ -139,11 +146,14 @@ impl Intake {
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
                     if is_backfilled && !cx.pipeline.repeated_keys.contains(key) {
-                        // The event is left out, but still counted, so that later events keep their places.
+                        // The event is left out, but still counted, so that later events keep their
+                        // places.
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
-                        // An operator may have skipped events in this session. If this event is among them, repeating it would deliver it
-                        // after all. Leave it to a new session, which reads the skipped events from the store.
+                        // An operator may have skipped events in this session. If this event is
+                        // among them, repeating it would deliver it
+                        // after all. Leave it to a new session, which reads the skipped events from
+                        // the store.
                         self.needs_reopen = true;
                         self.has_discarded = true;
                     } else {
@@ -192,9 +202,10 @@ impl Intake {
         }
     }
 
-    /// Handles a batch that arrives after the session has ended, and discards its events. Only the positions before the
-    /// first discarded event may be confirmed. Later positions are still useful: the stream reaching a position shows that
-    /// it is durable, which can meet the barrier of an event that was parked earlier.
+    /// Handles a batch that arrives after the session has ended, and discards its events. Only the
+    /// positions before the first discarded event may be confirmed. Later positions are still
+    /// useful: the stream reaching a position shows that it is durable, which can meet the
+    /// barrier of an event that was parked earlier.
     pub(super) fn accept_positions(&mut self, cx: &mut Context<'_>, batch: Batch) {
         for change in batch.changes {
             match change {
@@ -212,7 +223,8 @@ impl Intake {
         }
     }
 
-    /// Routes one event, and sends, holds or drops it. `reservation` is the window memory of its batch.
+    /// Routes one event, and sends, holds or drops it. `reservation` is the window memory of its
+    /// batch.
     fn route(
         &mut self,
         cx: &mut Context<'_>,
@@ -242,7 +254,8 @@ impl Intake {
             }
             Routed::Undeliverable(event) => {
                 let number = cx.acks.register_event();
-                // An earlier session may have parked the event without confirming it. If so, this call settles it and returns true.
+                // An earlier session may have parked the event without confirming it. If so, this
+                // call settles it and returns true.
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
@@ -250,8 +263,10 @@ impl Intake {
                 // failure deliverable.
                 let may_match_new_schema = event.provisional.is_some();
                 if may_match_new_schema {
-                    // Parking may then deliver this event while its key is still being resent. Release the earlier events that the
-                    // resend holds back, so that this one cannot overtake them. Also note this one, so that the resend repeats it.
+                    // Parking may then deliver this event while its key is still being resent.
+                    // Release the earlier events that the resend holds back, so
+                    // that this one cannot overtake them. Also note this one, so that the resend
+                    // repeats it.
                     let earlier = cx.resending.release_key(event.ordering_key);
                     parker.release_live(cx, earlier);
                     cx.resending.note_id(
@@ -288,8 +303,9 @@ fn send_or_hold(
     let event = Unsettled::new(event, place, Origin::Live { number }, reservation.clone());
     let is_key_or_destination_blocked = parker.blocking_group(&event.event, place).is_some();
     if is_key_or_destination_blocked {
-        // The event must wait in parking, which may send it while its key is still being resent. It would then overtake the
-        // earlier events that the resend holds back, so those are handed to the parker too, ahead of this one.
+        // The event must wait in parking, which may send it while its key is still being resent. It
+        // would then overtake the earlier events that the resend holds back, so those are
+        // handed to the parker too, ahead of this one.
         let mut events = cx.resending.release_key(event.event.ordering_key);
         cx.resending.note(&event.event);
         events.push(event);

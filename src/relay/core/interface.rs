@@ -1,6 +1,7 @@
 //! The interface between the driver and the core.
 //!
-//! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the [`Effects`].
+//! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the
+//! [`Effects`].
 
 use tokio::time::Instant;
 
@@ -16,42 +17,51 @@ use crate::relay::store::{StoreAnswer, StoreJob};
 pub enum Input<'a> {
     /// A sink's mailbox may have reports.
     SinkReports,
-    /// The store has answered a job, or reports which writes are durable. It may also report *fencing*: the session must end,
-    /// because another process owns the stream or the outcome of a write is unknown.
+    /// The store has answered a job, or reports which writes are durable. It may also report
+    /// *fencing*: the session must end, because another process owns the stream or the outcome
+    /// of a write is unknown.
     Store(StoreAnswer),
     /// The resender has an order for the core, such as a page of events to send.
     Resend(ResendOrder),
-    /// An operator has made a request about parked events. The driver sends this only while `Core::accepts_request`
-    /// returns true. [`Effects::reply`] answers it, possibly in a later step.
+    /// An operator has made a request about parked events. The driver sends this only while
+    /// `Core::accepts_request` returns true. [`Effects::reply`] answers it, possibly in a later
+    /// step.
     Request(ParkedRequest),
-    /// The source has batches ready. The core takes them only while `Core::accepts_batch` returns true.
+    /// The source has batches ready. The core takes them only while `Core::accepts_batch` returns
+    /// true.
     Batches(&'a mut dyn Iterator<Item = Batch>),
     /// The periodic timer has fired. The value is the source's current health.
     Tick(Health),
     /// [`Effects::wake_at`] has passed.
     Wake,
-    /// The session should drain and stop. The driver sends this only while `Core::accepts_stop` returns true.
+    /// The session should drain and stop. The driver sends this only while `Core::accepts_stop`
+    /// returns true.
     Stop,
-    /// The source has failed. The session waits for a grace period, so that events in flight can be acknowledged, and then ends.
+    /// The source has failed. The session waits for a grace period, so that events in flight can be
+    /// acknowledged, and then ends.
     SourceEnded(Failure),
-    /// The session must end without a grace period, for example because the database is shutting down.
+    /// The session must end without a grace period, for example because the database is shutting
+    /// down.
     Disconnect(Failure),
-    /// A batch has arrived after [`SessionEnd::Stopped`] or [`SessionEnd::Reopen`]. Its events are left for the next
-    /// session, but the positions before the first of them can still be confirmed.
+    /// A batch has arrived after [`SessionEnd::Stopped`] or [`SessionEnd::Reopen`]. Its events are
+    /// left for the next session, but the positions before the first of them can still be
+    /// confirmed.
     FinalBatch(Batch),
 }
 
-/// What the driver must do after a step. The driver reuses one value, and takes out what it acts on after each step.
+/// What the driver must do after a step. The driver reuses one value, and takes out what it acts on
+/// after each step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// The position to confirm to the source. Everything up to it is settled, and it never decreases.
+    /// The position to confirm to the source. Everything up to it is settled, and it never
+    /// decreases.
     pub confirm: Position,
     /// The jobs to submit to the store, in order.
     pub store_jobs: Vec<StoreJob>,
     /// The answer to the pending [`Input::Request`], once there is one.
     pub reply: Option<Result<ParkedAnswer, Failure>>,
-    /// The driver must wake the resender, so that it checks whether an operator has requested a new
-    /// resend.
+    /// The driver must wake the resender, so that it checks whether an operator has requested a
+    /// new resend.
     pub wake_resender: bool,
     /// A new snapshot for the relay's status, if this step has taken one.
     pub status: Option<SessionSnapshot>,
@@ -66,11 +76,12 @@ pub struct Effects {
 pub enum SessionEnd {
     /// The session has drained after [`Input::Stop`].
     Stopped,
-    /// The session has drained so that a new one can start, for example because a topic's partition count has changed
-    /// or a backfill starts or ends.
+    /// The session has drained so that a new one can start, for example because a topic's partition
+    /// count has changed or a backfill starts or ends.
     Reopen,
     /// The source has failed or was disconnected.
     SourceLost(Failure),
-    /// The relay has halted, and the setting `on_halt: exit` makes the process exit instead of waiting for an operator.
+    /// The relay has halted, and the setting `on_halt: exit` makes the process exit instead of
+    /// waiting for an operator.
     Exit(Failure),
 }

@@ -1,11 +1,13 @@
-//! Reads past a full window during an outage, to find out whether a destination further on accepts events.
+//! Reads past a full window during an outage, to find out whether a destination further on accepts
+//! events.
 //!
 //! Nothing that is read here is numbered or confirmed, and most events are discarded. A few per
 //! destination are sent as lookahead probes, which this file simply calls probes. A probe is always
 //! the first undelivered event of its ordering key, so it cannot overtake anything.
 //!
-//! Any acknowledgement shows that a destination works, which ends the outage and the session. The next session reads again
-//! from the confirmed position, and parks what is still undeliverable, to make room for the events that can be delivered.
+//! Any acknowledgement shows that a destination works, which ends the outage and the session. The
+//! next session reads again from the confirmed position, and parks what is still undeliverable, to
+//! make room for the events that can be delivered.
 //!
 //! Intake starts the lookahead, and passes it each event that it reads from then on.
 
@@ -27,36 +29,41 @@ use crate::sink::Lane;
 
 /// Reading pauses while this many probes are outstanding.
 const MAX_OUTSTANDING_PROBES: usize = 64;
-/// Each [`ProbeTarget`] gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because a working destination
-/// would also reject an invalid event.
+/// Each [`ProbeTarget`] gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because a
+/// working destination would also reject an invalid event.
 const PROBES_PER_TARGET: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// At most this many rejected probes are kept for a retry. It is below [`MAX_OUTSTANDING_PROBES`], so that retries alone
-/// never pause reading.
+/// At most this many rejected probes are kept for a retry. It is below [`MAX_OUTSTANDING_PROBES`],
+/// so that retries alone never pause reading.
 const MAX_RETRIES: usize = 32;
 /// Reading stops once this many ordering keys have been seen, which bounds their memory.
 const MAX_KEYS: usize = 200_000;
-/// A source that sends nothing for this long, with the window's memory in use, is waiting for that memory.
+/// A source that sends nothing for this long, with the window's memory in use, is waiting for that
+/// memory.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
 
-/// The unit that is probed, because it can fail on its own: a sink, a destination and, for Kafka, a partition.
+/// The unit that is probed, because it can fail on its own: a sink, a destination and, for Kafka, a
+/// partition.
 type ProbeTarget = (SinkIndex, Destination, Option<Lane>);
 
 #[derive(Debug)]
 pub(super) struct Lookahead {
-    /// The sink and ordering key of every event that was read. The sink is `None` for an event without a route.
+    /// The sink and ordering key of every event that was read. The sink is `None` for an event
+    /// without a route.
     seen_keys: HashSet<(Option<SinkIndex>, u64)>,
     /// How many probes each [`ProbeTarget`] has been sent in the current interval.
     probes_per_target: HashMap<ProbeTarget, u8>,
-    /// At most one rejected probe per target, which is sent again in the next interval. A later event of the same key cannot
-    /// take its place, because that would overtake it. Without retries, a target whose events all have one key could
-    /// therefore be probed only once.
+    /// At most one rejected probe per target, which is sent again in the next interval. A later
+    /// event of the same key cannot take its place, because that would overtake it. Without
+    /// retries, a target whose events all have one key could therefore be probed only once.
     retries: Vec<(ProbeTarget, Unsettled)>,
     interval_started_at: Instant,
-    /// How many probes are queued or in flight. The count is exact after a tick, and an upper bound between ticks.
+    /// How many probes are queued or in flight. The count is exact after a tick, and an upper
+    /// bound between ticks.
     outstanding_probes: usize,
-    /// How many more events may be read. It starts at the limit on parked events. To reach a healthy destination, the next
-    /// session must park all the events before it, so finding one beyond that limit would be of no use.
+    /// How many more events may be read. It starts at the limit on parked events. To reach a
+    /// healthy destination, the next session must park all the events before it, so finding
+    /// one beyond that limit would be of no use.
     events_left: u64,
     last_read_at: Instant,
 }
@@ -74,14 +81,16 @@ impl Lookahead {
         }
     }
 
-    /// Whether the core should take more events from the source, which it should until one of the lookahead's limits is reached.
+    /// Whether the core should take more events from the source, which it should until one of the
+    /// lookahead's limits is reached.
     pub(super) fn wants_changes(&self) -> bool {
         self.events_left > 0
             && self.seen_keys.len() < MAX_KEYS
             && self.outstanding_probes < MAX_OUTSTANDING_PROBES
     }
 
-    /// Whether the lookahead wants to read on, but the source seems to be waiting for window memory.
+    /// Whether the lookahead wants to read on, but the source seems to be waiting for window
+    /// memory.
     pub(super) fn is_starved(&self, cx: &Context<'_>) -> bool {
         self.wants_changes()
             && cx.pipeline.is_out_of_memory()
@@ -93,7 +102,8 @@ impl Lookahead {
         self.events_left = 0;
     }
 
-    /// Keeps the probes that were `rejected` since the last tick, and retries the kept ones when a new interval starts.
+    /// Keeps the probes that were `rejected` since the last tick, and retries the kept ones when a
+    /// new interval starts.
     pub(super) fn on_tick(
         &mut self,
         cx: &mut Context<'_>,
@@ -131,7 +141,8 @@ impl Lookahead {
         }
     }
 
-    /// Records the event's key, and sends the event as a probe if that is safe and its target is due for one.
+    /// Records the event's key, and sends the event as a probe if that is safe and its target is
+    /// due for one.
     pub(super) fn on_event(
         &mut self,
         cx: &mut Context<'_>,
@@ -168,8 +179,9 @@ impl Lookahead {
         }
     }
 
-    /// Whether the lookahead has already read an event that must be delivered before this one. That is an event with the
-    /// same ordering key, and with either the same sink or, because it could not be routed, an unknown one.
+    /// Whether the lookahead has already read an event that must be delivered before this one. That
+    /// is an event with the same ordering key, and with either the same sink or, because it
+    /// could not be routed, an unknown one.
     fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
         let mut keys = [event.ordering_key, Some(table_wide_key(event))].into_iter().flatten();
         keys.any(|key| {
@@ -178,7 +190,8 @@ impl Lookahead {
         })
     }
 
-    /// Counts a probe if the sink is reachable and the event's target has one left in this interval. Returns whether it did.
+    /// Counts a probe if the sink is reachable and the event's target has one left in this
+    /// interval. Returns whether it did.
     fn try_reserve_probe(&mut self, cx: &mut Context<'_>, event: &RoutedEvent) -> bool {
         if cx.pipeline.dispatch.sink_mut(event.sink).is_unreachable() {
             return false;

@@ -1,4 +1,5 @@
-//! Keeps the events of one sink in order, and decides which of them the sink's dispatcher may send now.
+//! Keeps the events of one sink in order, and decides which of them the sink's dispatcher may send
+//! now.
 //!
 //! Each event that is pushed becomes a delivery with an ID. It stays here until it is *settled*,
 //! which in this module means that it needs no further attempt, or until parking [takes it
@@ -12,14 +13,15 @@
 //!
 //! Events of one [`Lane`] never overtake each other, even through rejections and retries:
 //!
-//! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first acknowledgement, and then any
-//!   number. Kafka keeps an idempotent producer's records in order by their sequence numbers, but accepts any number from
-//!   a producer that it does not know yet. Until then, a second event could be written although the first was rejected.
-//! - Other sinks *return* an individual failed delivery, as after a nack, and it is [requeued](DeliveryQueue::requeue).
-//!   Their lanes have a fixed limit on events in flight. With a limit of one, no later event is in flight when an earlier
-//!   one fails, so none can overtake it.
-//! - In a [*reset*](crate::sink::Report::Reset), the sink's client drops everything in flight, for example after losing
-//!   its connection. Every unsettled delivery is then sent again, in order.
+//! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first
+//!   acknowledgement, and then any number. Kafka keeps an idempotent producer's records in order by
+//!   their sequence numbers, but accepts any number from a producer that it does not know yet.
+//!   Until then, a second event could be written although the first was rejected.
+//! - Other sinks *return* an individual failed delivery, as after a nack, and it is
+//!   [requeued](DeliveryQueue::requeue). Their lanes have a fixed limit on events in flight. With a
+//!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
+//! - In a [*reset*](crate::sink::Report::Reset), the sink's client drops everything in flight, for
+//!   example after losing its connection. Every unsettled delivery is then sent again, in order.
 //!
 //! A lane is *closed* while the sink cannot send there, and *paused* during a backoff, which is
 //! unrelated to an operator's pause. Other lanes continue meanwhile. The code is pure, and takes
@@ -35,7 +37,8 @@ use tokio::time::Instant;
 use self::lane::LaneState;
 use crate::sink::{DeliveryId, Lane, LaneLimit, Pace};
 
-/// When `DeliveryQueue::deliveries` spans more IDs than this, its oldest delivery moves to `stragglers`.
+/// When `DeliveryQueue::deliveries` spans more IDs than this, its oldest delivery moves to
+/// `stragglers`.
 const MAX_ID_SPAN: usize = 16 * 1024;
 
 /// The deliveries of one sink that are not settled, each with its event.
@@ -43,12 +46,15 @@ const MAX_ID_SPAN: usize = 16 * 1024;
 pub struct DeliveryQueue<E> {
     /// The ID of the first entry of `deliveries`.
     first_id: u64,
-    /// Has one entry for each ID from `first_id` on. A settled delivery leaves `None`, which is dropped at the front.
+    /// Has one entry for each ID from `first_id` on. A settled delivery leaves `None`, which is
+    /// dropped at the front.
     deliveries: VecDeque<Option<Delivery<E>>>,
-    /// Old deliveries, by ID. They are kept apart so that a stuck one cannot make `deliveries` grow without limit.
+    /// Old deliveries, by ID. They are kept apart so that a stuck one cannot make `deliveries`
+    /// grow without limit.
     stragglers: BTreeMap<u64, Delivery<E>>,
     unsettled_count: usize,
-    /// Each lane's waiting deliveries, and its count of *admitted* ones, which are ready or in flight.
+    /// Each lane's waiting deliveries, and its count of *admitted* ones, which are ready or in
+    /// flight.
     lanes: HashMap<Lane, LaneState, FixedState>,
     /// Lanes that are paused, by the end of their pause.
     pauses: BTreeSet<(Instant, Lane)>,
@@ -62,7 +68,8 @@ pub struct DeliveryQueue<E> {
     lane_limit: LaneLimit,
 }
 
-/// One event that is queued or in flight. If the event is pushed again after it was settled here, that is a new delivery.
+/// One event that is queued or in flight. If the event is pushed again after it was settled here,
+/// that is a new delivery.
 #[derive(Debug)]
 pub struct Delivery<E> {
     pub event: E,
@@ -103,8 +110,9 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Forgets all deliveries and lanes, for a new session. The pace is kept, because the sink that set it outlives the session.
-    /// IDs are never reused, so a late report about a forgotten delivery has no effect.
+    /// Forgets all deliveries and lanes, for a new session. The pace is kept, because the sink that
+    /// set it outlives the session. IDs are never reused, so a late report about a forgotten
+    /// delivery has no effect.
     pub fn clear(&mut self) {
         let first = self.first_id + self.deliveries.len() as u64;
         *self = Self { first_id: first, pace: self.pace, ..Self::new(self.lane_limit) };
@@ -156,10 +164,12 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Removes the next delivery from the ready queue. The caller must call [`Self::record_sent`] when it sends the delivery.
+    /// Removes the next delivery from the ready queue. The caller must call [`Self::record_sent`]
+    /// when it sends the delivery.
     ///
-    /// Once removed, the delivery cannot be made to wait again if an earlier event of its lane fails. The caller must therefore
-    /// send it at once, unless lanes are limited to one event, in which case no earlier event is in flight.
+    /// Once removed, the delivery cannot be made to wait again if an earlier event of its lane
+    /// fails. The caller must therefore send it at once, unless lanes are limited to one event,
+    /// in which case no earlier event is in flight.
     pub fn pop_ready(&mut self) -> Option<DeliveryId> {
         self.ready.pop_front().map(DeliveryId)
     }
@@ -170,8 +180,8 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Removes and returns a delivery, or returns `None` if it was settled before. If it was `acknowledged`, the slow
-    /// start of its lane ends.
+    /// Removes and returns a delivery, or returns `None` if it was settled before. If it was
+    /// `acknowledged`, the slow start of its lane ends.
     pub fn settle(
         &mut self,
         id: DeliveryId,
@@ -195,8 +205,8 @@ impl<E> DeliveryQueue<E> {
         Some(delivery)
     }
 
-    /// Puts every delivery back into its lane, because the sink has dropped all that was in flight. They are sent again
-    /// in order, at `pace`. Returns how many were in flight.
+    /// Puts every delivery back into its lane, because the sink has dropped all that was in flight.
+    /// They are sent again in order, at `pace`. Returns how many were in flight.
     pub fn reset(&mut self, pace: Pace, now: Instant) -> u64 {
         self.pace = pace;
         self.ready.clear();
@@ -220,8 +230,9 @@ impl<E> DeliveryQueue<E> {
         were_in_flight
     }
 
-    /// Puts a failed delivery back into its lane, ahead of later ones, and pauses the lane until `until`. The lane's
-    /// other deliveries in flight are not affected. Returns false, and does nothing, if the delivery was not in flight.
+    /// Puts a failed delivery back into its lane, ahead of later ones, and pauses the lane until
+    /// `until`. The lane's other deliveries in flight are not affected. Returns false, and does
+    /// nothing, if the delivery was not in flight.
     pub fn requeue(&mut self, id: DeliveryId, until: Instant) -> bool {
         let Some(delivery) =
             self.get_mut(id.0).filter(|delivery| delivery.state == DeliveryState::InFlight)
@@ -240,7 +251,8 @@ impl<E> DeliveryQueue<E> {
             }
             self.pauses.insert((until, lane));
         }
-        // Later deliveries of the lane that are ready but unsent would overtake the failed one, so they must wait again.
+        // Later deliveries of the lane that are ready but unsent would overtake the failed one, so
+        // they must wait again.
         if state.admitted > 0 {
             self.demote_ready(lane);
         }
@@ -265,8 +277,8 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Removes and returns, in order, the unsent events that `is_selected` accepts. Its second argument says whether the
-    /// event's lane is closed.
+    /// Removes and returns, in order, the unsent events that `is_selected` accepts. Its second
+    /// argument says whether the event's lane is closed.
     pub fn take_if(
         &mut self,
         now: Instant,
@@ -298,7 +310,8 @@ impl<E> DeliveryQueue<E> {
             return taken;
         }
 
-        // Drop the removed IDs from the ready queue and from their lanes, which may then have room for other deliveries.
+        // Drop the removed IDs from the ready queue and from their lanes, which may then have room
+        // for other deliveries.
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| self.get(DeliveryId(*id)).is_some());
         self.ready = ready;
@@ -314,9 +327,10 @@ impl<E> DeliveryQueue<E> {
         taken
     }
 
-    /// Moves each unsent event of `lane` to another lane or the same one, for example once a topic's partitions are known.
-    /// `assign_lane` returns the event's new lane, and whether that lane is open.
-    /// An event that moves to another lane goes ahead of the later events that wait there.
+    /// Moves each unsent event of `lane` to another lane or the same one, for example once a
+    /// topic's partitions are known. `assign_lane` returns the event's new lane, and whether
+    /// that lane is open. An event that moves to another lane goes ahead of the later events
+    /// that wait there.
     pub fn reassign_lane(
         &mut self,
         lane: Lane,
@@ -338,7 +352,8 @@ impl<E> DeliveryQueue<E> {
             self.append_to_lane(id, target, open, now);
         }
 
-        // These lanes already had deliveries. Sorting by ID restores the order in which all of them were pushed.
+        // These lanes already had deliveries. Sorting by ID restores the order in which all of them
+        // were pushed.
         for merged in merged_lanes {
             self.demote_ready(merged);
             if let Some(state) = self.lanes.get_mut(&merged) {
@@ -348,7 +363,8 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// The IDs of the deliveries whose events are `wanted`, in order, whether or not they are in flight.
+    /// The IDs of the deliveries whose events are `wanted`, in order, whether or not they are in
+    /// flight.
     pub fn find(&self, mut wanted: impl FnMut(&E) -> bool) -> Vec<DeliveryId> {
         let is_wanted =
             |id: &DeliveryId| self.get(*id).is_some_and(|delivery| wanted(&delivery.event));
@@ -428,8 +444,9 @@ impl<E> DeliveryQueue<E> {
         self.admit_waiting(lane, now);
     }
 
-    /// Makes the waiting deliveries of `lane` ready, as far as it has room. An empty lane with a fixed limit is forgotten,
-    /// because sinks with such a limit have a lane for every ordering key, and the map would grow without bound.
+    /// Makes the waiting deliveries of `lane` ready, as far as it has room. An empty lane with a
+    /// fixed limit is forgotten, because sinks with such a limit have a lane for every ordering
+    /// key, and the map would grow without bound.
     fn admit_waiting(&mut self, lane: Lane, now: Instant) {
         let Some(state) = self.lanes.get_mut(&lane) else { return };
         while state.has_room(self.pace, self.lane_limit, now)
@@ -455,7 +472,8 @@ impl<E> DeliveryQueue<E> {
             |id: &u64| self.get(DeliveryId(*id)).is_some_and(|delivery| delivery.lane == lane);
         let (demoted, ready): (VecDeque<u64>, _) = self.ready.iter().copied().partition(is_in_lane);
         self.ready = ready;
-        // `requeue` inserts by ID. Going from newest to oldest keeps each insertion near the front of the queue, where it is cheap.
+        // `requeue` inserts by ID. Going from newest to oldest keeps each insertion near the front
+        // of the queue, where it is cheap.
         for id in demoted.into_iter().rev() {
             if let Some(delivery) = self.get_mut(id)
                 && delivery.state == DeliveryState::Ready

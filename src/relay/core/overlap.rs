@@ -1,9 +1,10 @@
 //! Remembers the keys whose backfilled events must be sent a second time.
 //!
-//! After a backfill, the stream resumes with an *overlap*, a part that the backfill has read too. Intake suppresses the events
-//! in it that the backfill has already settled. But if the overlap has an event that the backfill missed, that event arrives
-//! after newer ones of its key. The key is then *repeated*: its later events are no longer suppressed, so that consumers
-//! receive its newest event last.
+//! After a backfill, the stream resumes with an *overlap*, a part that the backfill has read too.
+//! Intake suppresses the events in it that the backfill has already settled. But if the overlap has
+//! an event that the backfill missed, that event arrives after newer ones of its key. The key is
+//! then *repeated*: its later events are no longer suppressed, so that consumers receive its newest
+//! event last.
 
 use std::collections::HashSet;
 
@@ -16,15 +17,18 @@ use crate::relay::store::SessionStart;
 /// duplicates.
 const MAX_KEYS: usize = 200_000;
 
-/// The hashes of the repeated ordering keys. An event without a key (`None`) has no order, and is never repeated.
+/// The hashes of the repeated ordering keys. An event without a key (`None`) has no order, and is
+/// never repeated.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedKeys(HashSet<u64, FixedState>);
 
 impl RepeatedKeys {
-    /// Empties the set, unless the previous session ended within the overlap and this one continues it.
+    /// Empties the set, unless the previous session ended within the overlap and this one continues
+    /// it.
     ///
-    /// Then adds `start.repeated_keys`, the keys whose last parked event came from the stream. The backfill may already have
-    /// delivered a newer event of such a key. That event must be sent again after the parked one, so the key is repeated too.
+    /// Then adds `start.repeated_keys`, the keys whose last parked event came from the stream. The
+    /// backfill may already have delivered a newer event of such a key. That event must be sent
+    /// again after the parked one, so the key is repeated too.
     pub(super) fn begin_session(&mut self, start: &SessionStart) {
         if !start.continues_overlap {
             *self = Self::default();

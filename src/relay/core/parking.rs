@@ -62,26 +62,30 @@ use crate::relay::report::journal::SampledOutcome;
 use crate::relay::store::{ParkOutcome, StoreAnswer, StoreJob};
 use crate::routing::{RoutedEvent, SinkIndex};
 
-/// A configuration change can make a route drop events that were waiting. That is logged at most this often.
+/// A configuration change can make a route drop events that were waiting. That is logged at most
+/// this often.
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Parker {
     queues: Queues,
-    /// Says whether there is a usable store. The content of `Storage::Ready` is empty, because it was moved into `queues`.
+    /// Says whether there is a usable store. The content of `Storage::Ready` is empty, because it
+    /// was moved into `queues`.
     storage: Storage,
     /// The store jobs that the current step has created.
     jobs: Vec<StoreJob>,
-    /// Stored events that were permanently rejected. The next removal job turns them into dead letters.
+    /// Stored events that were permanently rejected. The next removal job turns them into dead
+    /// letters.
     new_dead_letters: Vec<(Place, Refusal)>,
-    /// The request that is being served. It comes from an operator, or is a refresh that the parker has started because
-    /// its queues may no longer match the store.
+    /// The request that is being served. It comes from an operator, or is a refresh that the
+    /// parker has started because its queues may no longer match the store.
     request: Option<ActiveRequest>,
-    /// The store must be read again. It has moved new dead letters out of their keys' queues, to be sent to a
-    /// dead-letter destination, and `queues` does not know them yet.
+    /// The store must be read again. It has moved new dead letters out of their keys' queues, to
+    /// be sent to a dead-letter destination, and `queues` does not know them yet.
     must_reconcile: bool,
-    /// The stored events that a broker may already have, so that an operator's skip may come too late to prevent their delivery. Either
-    /// an earlier session may have transmitted them, or they were delivered while the store was applying the skip.
+    /// The stored events that a broker may already have, so that an operator's skip may come too
+    /// late to prevent their delivery. Either an earlier session may have transmitted them, or
+    /// they were delivered while the store was applying the skip.
     stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
@@ -100,7 +104,8 @@ pub(super) struct Parker {
 }
 
 impl Parker {
-    /// Creates the parker of a session that reads from `start`, and blocks the keys that have stored events.
+    /// Creates the parker of a session that reads from `start`, and blocks the keys that have
+    /// stored events.
     pub(super) fn new(
         cx: &mut Context<'_>,
         start: Position,
@@ -130,7 +135,8 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
-        // Build the queues from the store's summary. The same update runs after an operator's skip, but there is none here.
+        // Build the queues from the store's summary. The same update runs after an operator's skip,
+        // but there is none here.
         parker.reconcile_without_skips(cx, content);
         parker
     }
@@ -151,8 +157,8 @@ impl Parker {
         into.append(&mut self.jobs);
     }
 
-    /// Counts all events in memory: those held here, those queued for a sink or in flight, and the live events that wait
-    /// while a resend finishes their key.
+    /// Counts all events in memory: those held here, those queued for a sink or in flight, and the
+    /// live events that wait while a resend finishes their key.
     pub(super) fn unsettled_count(&self, cx: &Context<'_>) -> usize {
         self.queues.held_count()
             + cx.resending.held_count()
@@ -161,8 +167,9 @@ impl Parker {
 
     /// Whether the window has as many events as the setting `window.events` allows.
     ///
-    /// Events that were loaded from the store count toward at most half of that. Their own limit can be larger than a
-    /// small window, so they could otherwise fill it, and pause the live events of other destinations.
+    /// Events that were loaded from the store count toward at most half of that. Their own limit
+    /// can be larger than a small window, so they could otherwise fill it, and pause the live
+    /// events of other destinations.
     pub(super) fn is_at_event_limit(&self, cx: &Context<'_>) -> bool {
         let limit = cx.pipeline.limits.window_events;
         let uncounted = self.queues.loaded_count().saturating_sub(limit / 2);
@@ -180,8 +187,9 @@ impl Parker {
         self.is_at_event_limit(cx) || cx.pipeline.is_out_of_memory()
     }
 
-    /// Whether parking the held events would free the window for new events. That requires a store with room, a replay
-    /// that is over, and no event that halts the relay, because such an event has to stay in memory.
+    /// Whether parking the held events would free the window for new events. That requires a store
+    /// with room, a replay that is over, and no event that halts the relay, because such an
+    /// event has to stay in memory.
     pub(super) fn can_make_room(&self) -> bool {
         let queues = &self.queues;
         self.has_store()
@@ -191,7 +199,8 @@ impl Parker {
             && !queues.has_halting_events()
     }
 
-    /// Whether the store has a job running, delivered rows to remove, or held events to take. A stop waits for all of these.
+    /// Whether the store has a job running, delivered rows to remove, or held events to take. A
+    /// stop waits for all of these.
     pub(super) fn has_pending_writes(&self, cx: &Context<'_>) -> bool {
         let queues = &self.queues;
         self.has_store()
@@ -220,12 +229,14 @@ impl Parker {
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.acks.add_barrier(number, barrier);
         cx.acks.settle(number);
-        // The stored row may be tracked as a copy. The event now leaves memory, so that row becomes its only record, and must be kept.
+        // The stored row may be tracked as a copy. The event now leaves memory, so that row becomes
+        // its only record, and must be kept.
         self.queues.keep_stored_row(number);
         true
     }
 
-    /// The group in which a new event must wait because its key or its destination is blocked, or `None` if it may be sent.
+    /// The group in which a new event must wait because its key or its destination is blocked, or
+    /// `None` if it may be sent.
     pub(super) fn blocking_group(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         if self.queues.is_empty() {
             return None;
@@ -238,10 +249,12 @@ impl Parker {
     /// The group of the earlier events that must precede this one.
     fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         let id = QueueId::new(Some(event.sink), event.ordering_key, place);
-        // Even if its own queue is empty, the event may have to wait for another: that of its key's events without a route,
-        // or that of the events of its table or message prefix whose keys are unknown.
+        // Even if its own queue is empty, the event may have to wait for another: that of its key's
+        // events without a route, or that of the events of its table or message prefix
+        // whose keys are unknown.
         self.queues.group_of(id).or_else(|| {
-            // Search for queues that precede `id`. That queue itself has just been checked, so the search ignores it.
+            // Search for queues that precede `id`. That queue itself has just been checked, so the
+            // search ignores it.
             let ignored_queue = id;
             self.queues.predecessor_group(
                 ignored_queue,
@@ -252,7 +265,8 @@ impl Parker {
         })
     }
 
-    /// Holds a live or held event in `group`. A `group` of `None` means that nothing blocks the event, so it is sent.
+    /// Holds a live or held event in `group`. A `group` of `None` means that nothing blocks the
+    /// event, so it is sent.
     fn hold_or_send(&mut self, cx: &mut Context<'_>, event: Unsettled, group: Option<GroupId>) {
         let (Some(group), Some(number)) = (group, event.origin.number()) else {
             cx.send(event);
@@ -276,7 +290,8 @@ impl Parker {
         self.queues.hold_behind(id, held, group);
     }
 
-    /// Takes live events that have waited for a resend to finish their key, and sends those that are not blocked.
+    /// Takes live events that have waited for a resend to finish their key, and sends those that
+    /// are not blocked.
     pub(super) fn release_live(&mut self, cx: &mut Context<'_>, events: Vec<Unsettled>) {
         for event in events {
             let group = self.blocking_group(&event.event, event.place);
@@ -290,7 +305,8 @@ impl Parker {
             Origin::Live { number } | Origin::Held { number, .. } => {
                 self.settle_source_event(cx, number);
             }
-            // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
+            // The source is not waiting for a stored event. A test can crash the process here,
+            // before the row is removed.
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
             // Resent events and lookahead probes have no sequence number, so no confirmation waits
             // for them.
@@ -309,9 +325,11 @@ impl Parker {
         self.queues.schedule_copy_removal(number);
     }
 
-    /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and those behind them.
+    /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and
+    /// those behind them.
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        // `outcomes.acks` describes the same events as `outcomes.settled`, with the details that a running resend needs.
+        // `outcomes.acks` describes the same events as `outcomes.settled`, with the details that a
+        // running resend needs.
         for (origin, key, sink, destination) in outcomes.acks.drain(..) {
             resent::on_ack(cx, origin, key, sink, &destination);
         }
@@ -326,7 +344,8 @@ impl Parker {
             self.retry_destination(cx, sink, &name);
         }
 
-        // An event that is in a lane, or has just returned to one, may now follow a rejected event of its key.
+        // An event that is in a lane, or has just returned to one, may now follow a rejected event
+        // of its key.
         let must_recall =
             std::mem::take(&mut outcomes.has_requeued_events) || !outcomes.rejected.is_empty();
         for (event, failure, attempts) in outcomes.rejected.drain(..) {
@@ -338,7 +357,8 @@ impl Parker {
         }
     }
 
-    /// Ends the backoff of the groups that wait for the destination `name`, or for any destination of the sink if `name` is empty.
+    /// Ends the backoff of the groups that wait for the destination `name`, or for any destination
+    /// of the sink if `name` is empty.
     fn retry_destination(&mut self, cx: &Context<'_>, sink: SinkIndex, name: &str) {
         self.may_retry = true;
         self.queues.groups.retry_now(cx.now.instant, |cause| {
@@ -352,7 +372,8 @@ impl Parker {
         answer: StoreAnswer,
         effects: &mut Effects,
     ) {
-        // In this method, the calls on `queues.catch_up` only track the store's health for the status. They do not affect delivery.
+        // In this method, the calls on `queues.catch_up` only track the store's health for the
+        // status. They do not affect delivery.
         self.queues.catch_up.on_store_answer();
         match answer {
             StoreAnswer::Parked(Ok(outcome)) => self.on_parked(cx, &outcome),
@@ -375,15 +396,16 @@ impl Parker {
             StoreAnswer::RequestApplied(result) => {
                 effects.reply = self.complete_request(cx, result);
             }
-            // The core itself handles the answers about lost ownership, stored receipts and durability.
+            // The core itself handles the answers about lost ownership, stored receipts and
+            // durability.
             StoreAnswer::Fenced(_) | StoreAnswer::Recorded | StoreAnswer::Durable(_) => return,
         }
         self.may_retry = true;
         self.advance_request(cx);
     }
 
-    /// Settles the events that the store has written, and starts the next write. They may be confirmed only once the
-    /// write's barrier is durable.
+    /// Settles the events that the store has written, and starts the next write. They may be
+    /// confirmed only once the write's barrier is durable.
     fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
         // The `missing` events, which the store could not take, stay unsettled.
         let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
@@ -400,7 +422,8 @@ impl Parker {
         self.write_held(cx, self.flush_mode(cx));
     }
 
-    /// Does the periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
+    /// Does the periodic work: recalls blocked events, stores those that have waited long enough,
+    /// and schedules retries.
     pub(super) fn sweep(&mut self, cx: &mut Context<'_>) {
         self.apply_schema_updates(cx);
         self.update_breakers(cx);
@@ -416,7 +439,8 @@ impl Parker {
         if cx.shutdown.is_connected() {
             self.remove_delivered();
         }
-        // Start a refresh if the queues may no longer match the store, and let the current request take its next step.
+        // Start a refresh if the queues may no longer match the store, and let the current request
+        // take its next step.
         self.refresh_if_stale(cx);
         self.advance_request(cx);
 
@@ -460,7 +484,8 @@ impl Parker {
         }
     }
 
-    /// Creates a store job that deletes the rows of delivered events, and records the new dead letters.
+    /// Creates a store job that deletes the rows of delivered events, and records the new dead
+    /// letters.
     fn remove_delivered(&mut self) {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
@@ -474,8 +499,9 @@ impl Parker {
         }
     }
 
-    /// Whether a job may change the store now. The store answers a request with its content, which is then compared with
-    /// the queues, so nothing may be written between the request and its answer.
+    /// Whether a job may change the store now. The store answers a request with its content, which
+    /// is then compared with the queues, so nothing may be written between the request and its
+    /// answer.
     fn may_write(&self) -> bool {
         self.has_store() && !self.request.as_ref().is_some_and(ActiveRequest::is_submitted)
     }

@@ -25,11 +25,13 @@ const HELD_WINDOW_DIVISOR: usize = 4;
 pub struct Pipeline {
     /// The sinks, with the events that are queued for them or in flight.
     pub dispatch: Dispatch,
-    /// A failure that ended an earlier session, and is expected to recur at the same position of the stream. The status
-    /// shows the relay as halted until a session gets past that position, and the core then clears this field.
+    /// A failure that ended an earlier session, and is expected to recur at the same position of
+    /// the stream. The status shows the relay as halted until a session gets past that
+    /// position, and the core then clears this field.
     pub setback: Option<RecurringFailure>,
-    /// Why the relay's only sink could not connect at startup. It is always `None` with several sinks. The core clears it
-    /// once the sink has reported itself as connected or unreachable.
+    /// Why the relay's only sink could not connect at startup. It is always `None` with several
+    /// sinks. The core clears it once the sink has reported itself as connected or
+    /// unreachable.
     pub startup_failure: Option<Failure>,
     /// Decides whether events are parked during an outage, to release the WAL.
     pub(super) pressure: WalPressure,
@@ -40,8 +42,9 @@ pub struct Pipeline {
     pub(super) journal: Journal,
     /// The event IDs from `run --skip`. These events are discarded if they are undeliverable.
     pub(super) skip_event_ids: Vec<String>,
-    /// A separate memory budget for held events. An event shares its read buffer with many others, so a held one is copied
-    /// out while this budget has room, and the buffer can then be freed.
+    /// A separate memory budget for held events. An event shares its read buffer with many others,
+    /// so a held one is copied out while this budget has room, and the buffer can then be
+    /// freed.
     pub(super) held_window: Window,
     /// The keys whose backfilled events must be [sent a second time](super::overlap).
     pub(super) repeated_keys: RepeatedKeys,
@@ -57,7 +60,8 @@ pub(super) struct Limits {
     pub(super) max_event_size: usize,
     /// The most events and bytes that the store may hold.
     pub(super) parked: ParkedTotals,
-    /// After this many attempts, an invalid event becomes a dead letter. With `None`, it is retried forever.
+    /// After this many attempts, an invalid event becomes a dead letter. With `None`, it is
+    /// retried forever.
     pub(super) max_attempts: Option<u32>,
     /// How long a stop waits for the events in flight.
     pub(super) grace_period: Duration,
@@ -107,8 +111,8 @@ impl Pipeline {
         &self.window
     }
 
-    /// Whether the source may be unable to reserve another buffer. The window counts as full at seven eighths, because the
-    /// remainder may be too small for a buffer.
+    /// Whether the source may be unable to reserve another buffer. The window counts as full at
+    /// seven eighths, because the remainder may be too small for a buffer.
     pub(super) fn is_out_of_memory(&self) -> bool {
         self.window.reserved_bytes() >= self.limits.window_bytes - self.limits.window_bytes / 8
     }

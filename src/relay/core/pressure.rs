@@ -1,11 +1,13 @@
-//! Decides when events are parked during an outage, so that the source can release its log, which is PostgreSQL's WAL.
+//! Decides when events are parked during an outage, so that the source can release its log, which
+//! is PostgreSQL's WAL.
 //!
 //! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an
 //! event has waited for a while and the slot's lag exceeds `wal_budget`. Parking writes to the same
 //! database, so the bytes that it adds, its *cost*, have a *cap*: a fraction of the WAL that
 //! parking would release. The parking allowance is the unused part of that cap.
 //!
-//! If the server limits the age of its log, a long outage starts the pressure too, whatever the lag.
+//! If the server limits the age of its log, a long outage starts the pressure too, whatever the
+//! lag.
 //!
 //! ```text
 //! idle ── the oldest event's destination fails ─▶ waiting ── lag exceeds the budget ─▶ under pressure
@@ -27,14 +29,16 @@ use crate::relay::report::state::{BudgetState, BudgetStatus};
 use crate::relay::source::RetainedLog;
 use crate::routing::SinkIndex;
 
-/// Pressure begins only after an outage of this length, even if the lag already exceeds the budget. Most outages end sooner.
+/// Pressure begins only after an outage of this length, even if the lag already exceeds the budget.
+/// Most outages end sooner.
 const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(30);
-/// The state is discarded after this long without a session, because the outage may have ended under another instance.
+/// The state is discarded after this long without a session, because the outage may have ended
+/// under another instance.
 const MAX_SESSION_GAP: Duration = Duration::from_secs(60);
 /// The bytes of a stored row besides its event, including the indexes.
 const ROW_OVERHEAD_BYTES: u64 = 600;
-/// The cap is the WAL that parking would release, divided by this. If a server's WAL consists mostly of events, unlimited
-/// parking would fill its disk even sooner than the retained WAL does.
+/// The cap is the WAL that parking would release, divided by this. If a server's WAL consists
+/// mostly of events, unlimited parking would fill its disk even sooner than the retained WAL does.
 const CAP_DIVISOR: u64 = 10;
 
 #[derive(Debug, Default)]
@@ -49,7 +53,8 @@ pub(super) struct WalPressure {
     pub(super) status: Option<BudgetStatus>,
     /// The bytes that may be parked until the next tick.
     pub(super) allowance: u64,
-    /// All events in memory can be parked now, because the allowance covers them and the store is not full.
+    /// All events in memory can be parked now, because the allowance covers them and the store is
+    /// not full.
     pub(super) fits_cap: bool,
     /// The end of the log, and the time, when [`Self::try_abandon_lookahead`] last returned true.
     lookahead_abandoned_at: Option<(Position, Instant)>,
@@ -72,8 +77,9 @@ pub(super) struct WaitingEvent {
     pub(super) id: String,
     pub(super) sink: SinkIndex,
     pub(super) destination: String,
-    /// For how long its destination has been failing, or `None` if it is available. The time can reach back before this
-    /// process started, because parked events store when they first failed.
+    /// For how long its destination has been failing, or `None` if it is available. The time can
+    /// reach back before this process started, because parked events store when they first
+    /// failed.
     pub(super) unavailable_for: Option<Duration>,
 }
 
@@ -101,12 +107,14 @@ fn total_cost(totals: ParkedTotals) -> u64 {
 }
 
 impl WalPressure {
-    /// Whether events may be parked now, so that those queued for unavailable destinations must be taken back from the sinks.
+    /// Whether events may be parked now, so that those queued for unavailable destinations must be
+    /// taken back from the sinks.
     pub(super) fn requires_eviction(&self) -> bool {
         self.allowance > 0
     }
 
-    /// Withdraws the last session's allowance, and forgets the outage too if that session ended more than [`MAX_SESSION_GAP`] ago.
+    /// Withdraws the last session's allowance, and forgets the outage too if that session ended
+    /// more than [`MAX_SESSION_GAP`] ago.
     pub(super) fn begin_session(&mut self, now: Instant) {
         if self.observed_at.is_some_and(|at| now > at + MAX_SESSION_GAP) {
             *self = Self::default();
@@ -121,17 +129,20 @@ impl WalPressure {
         self.fits_cap = false;
     }
 
-    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time at which it began.
+    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time
+    /// at which it began.
     ///
-    /// A lag that falls below the budget does not end the pressure. PostgreSQL advances a slot's `restart_lsn`, and so frees
-    /// WAL, only after repeated confirmations, so the relay has to keep parking and confirming.
+    /// A lag that falls below the budget does not end the pressure. PostgreSQL advances a slot's
+    /// `restart_lsn`, and so frees WAL, only after repeated confirmations, so the relay has to
+    /// keep parking and confirming.
     pub(super) fn end_if(&mut self, has_recovered: impl FnOnce(&WaitingEvent, Instant) -> bool) {
         if self.period.take_if(|period| has_recovered(&period.event, period.began_at)).is_some() {
             info!("WAL pressure has ended");
         }
     }
 
-    /// Tracks how long the oldest unsettled event has waited for an unavailable destination, and starts the pressure when due.
+    /// Tracks how long the oldest unsettled event has waited for an unavailable destination, and
+    /// starts the pressure when due.
     pub(super) fn observe_oldest(
         &mut self,
         oldest: Option<WaitingEvent>,
@@ -181,7 +192,8 @@ impl WalPressure {
         }
     }
 
-    /// Whether the state is waiting or under pressure. Only then does [`Self::update`] need a demand.
+    /// Whether the state is waiting or under pressure. Only then does [`Self::update`] need a
+    /// demand.
     pub(super) fn has_outage(&self) -> bool {
         self.waiting.is_some() || self.period.is_some()
     }
@@ -204,8 +216,9 @@ impl WalPressure {
             None => (confirmed, ParkedTotals::default()),
         };
 
-        // A halted relay gets no allowance. A relay whose store is unavailable does get one, because it must keep trying to write, or it
-        // would never notice that the store has recovered.
+        // A halted relay gets no allowance. A relay whose store is unavailable does get one,
+        // because it must keep trying to write, or it would never notice that the store has
+        // recovered.
         if self.period.is_some() && obstacle != Some(BudgetState::Halted) {
             let cap = log.end.distance_from(start_position) / CAP_DIVISOR;
             self.allowance = cap.saturating_sub(total_cost(parked));
@@ -219,8 +232,9 @@ impl WalPressure {
             None => BudgetState::Parking,
         };
 
-        // Estimate how much more WAL can be written before the store is full, if events keep their share of the WAL. There is
-        // no estimate if that share exceeds the cap, because parking could then not keep up.
+        // Estimate how much more WAL can be written before the store is full, if events keep their
+        // share of the WAL. There is no estimate if that share exceeds the cap, because
+        // parking could then not keep up.
         let read = ParkedTotals {
             events: parked.events + unsettled.events,
             bytes: parked.bytes + unsettled.bytes,
@@ -250,9 +264,10 @@ impl WalPressure {
 
     /// Decides whether to reopen a session whose lookahead is running, and records it if so.
     ///
-    /// The lookahead discards what it reads, so its session can no longer confirm anything or release WAL. A new session can,
-    /// by parking the events. But it makes the server decode the retained WAL again, so the log must grow by `log.budget`
-    /// bytes between two such restarts, or `log.max_outage` must pass.
+    /// The lookahead discards what it reads, so its session can no longer confirm anything or
+    /// release WAL. A new session can, by parking the events. But it makes the server decode
+    /// the retained WAL again, so the log must grow by `log.budget` bytes between two such
+    /// restarts, or `log.max_outage` must pass.
     pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {
         let Some(now) = self.observed_at else { return false };
         let is_due = self.fits_cap

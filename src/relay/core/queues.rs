@@ -24,7 +24,8 @@
 //! - In a *schema wait*, an event that matches no loaded schema waits for newer ones from the
 //!   registry.
 //!
-//! Each blocked key has one of these states. Unless it is being retried, it is also on a list, where it waits for its next step:
+//! Each blocked key has one of these states. Unless it is being retried, it is also on a list,
+//! where it waits for its next step:
 //!
 //! | [`KeyState`] | The key | Its list |
 //! |---|---|---|
@@ -36,7 +37,8 @@
 //!
 //! docs/internals/design.md lists every transition.
 //!
-//! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
+//! This module is pure. [`parking`](super::parking) routes and sends events, and submits the
+//! store's jobs.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -117,8 +119,8 @@ use crate::routing::{Destination, SinkIndex};
 pub struct Queues {
     /// The state of each blocked key.
     keys: HashMap<QueueId, BlockedKey, FixedState>,
-    /// The held events of each queue that has any. A dead letter waits here for its write without an entry in `keys`,
-    /// because it blocks nothing.
+    /// The held events of each queue that has any. A dead letter waits here for its write without
+    /// an entry in `keys`, because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
     /// The copies of events in memory, by sequence number.
@@ -127,18 +129,21 @@ pub struct Queues {
     due: VecDeque<QueueId>,
     /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
-    /// Whether an operator's request to retry or skip events has failed, so that it is unknown whether it changed the store. The store
-    /// must then be read again. That read makes every key that is being retried stale, because it can compare only the number of such a
-    /// key's stored events, which may match even though the events differ.
+    /// Whether an operator's request to retry or skip events has failed, so that it is unknown
+    /// whether it changed the store. The store must then be read again. That read makes every
+    /// key that is being retried stale, because it can compare only the number of such a key's
+    /// stored events, which may match even though the events differ.
     pub has_uncertain_change: bool,
     retries: Retries,
     /// Limits the rate at which failing keys are retried.
     budgets: KeyRetryBudgets,
     capacity: LoadCapacity,
-    /// A counter by which the groups whose destination has recovered take turns. Whenever such a group loads a page, the counter
-    /// increases, and the group remembers its value. The group with the lowest value has waited longest, and loads next.
+    /// A counter by which the groups whose destination has recovered take turns. Whenever such a
+    /// group loads a page, the counter increases, and the group remembers its value. The group
+    /// with the lowest value has waited longest, and loads next.
     turns_taken: u64,
-    /// The average size in bytes of the events of the latest load, which is used to estimate the memory that the next load needs.
+    /// The average size in bytes of the events of the latest load, which is used to estimate the
+    /// memory that the next load needs.
     recent_event_size: usize,
     /// The start of the session. It is `None` only in a default value.
     started_at: Option<Instant>,
@@ -203,17 +208,19 @@ impl Queues {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
-            // Rejections arrive in any order, so this event can be older than all that already wait for its key.
+            // Rejections arrive in any order, so this event can be older than all that already wait
+            // for its key.
             let is_first = key.stored_count == 0
                 && self.first_place(id).is_some_and(|first_place| event.place < first_place);
             match key.state {
-                // A key belongs to the group of its first event's failure, so it moves to the new group.
+                // A key belongs to the group of its first event's failure, so it moves to the new
+                // group.
                 KeyState::Waiting if is_first => {
                     self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
                     self.set_state(id, group, KeyState::Waiting, backoff);
                 }
-                // The page that is being sent has newer events than the rejected one. Take them back from the sink, so that they do not
-                // overtake it.
+                // The page that is being sent has newer events than the rejected one. Take them
+                // back from the sink, so that they do not overtake it.
                 KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
                     self.transition(id, key.group, KeyState::Recalling(retry));
                 }
@@ -227,12 +234,14 @@ impl Queues {
 
     /// Holds a dead letter until it is stored. Its key continues.
     pub fn hold_dead_letter(&mut self, id: QueueId, event: HeldEvent) {
-        // Leaving out the ordering key gives the dead letter a queue of its own, so that no other event waits behind it.
+        // Leaving out the ordering key gives the dead letter a queue of its own, so that no other
+        // event waits behind it.
         let own_queue = QueueId::new(id.sink, /* ordering key */ None, event.place);
         self.push_held(own_queue, event);
     }
 
-    /// Counts a rejection of this key's event against its destination. Several in a row block the whole destination.
+    /// Counts a rejection of this key's event against its destination. Several in a row block the
+    /// whole destination.
     pub fn count_rejection(&mut self, id: QueueId, destination: Destination) {
         if let Some(key) = self.keys.get(&id)
             && let Some(sink) = id.sink
@@ -251,7 +260,8 @@ impl Queues {
         ticks(now - self.started_at.unwrap_or(now))
     }
 
-    /// The backoff of a key that has just failed. It grows with `cause.age`, the time since the event's first failure.
+    /// The backoff of a key that has just failed. It grows with `cause.age`, the time since the
+    /// event's first failure.
     fn backoff(&self, cause: &Cause, now: Instant) -> KeyBackoff {
         KeyBackoff::new(cause.age, cause.backoff_policy(), self.ticks(now))
     }
@@ -262,8 +272,9 @@ impl Queues {
         self.set_state(id, group, state, backoff);
     }
 
-    /// Sets a key's state, group and backoff, and adds it to the list of that state. A key that is not blocked becomes so.
-    /// Every change of state or group goes through here. The caller must have taken the key off its previous list.
+    /// Sets a key's state, group and backoff, and adds it to the list of that state. A key that is
+    /// not blocked becomes so. Every change of state or group goes through here. The caller
+    /// must have taken the key off its previous list.
     fn set_state(&mut self, id: QueueId, group: GroupId, state: KeyState, backoff: KeyBackoff) {
         if let Some(key) = self.keys.get_mut(&id) {
             self.groups.get_mut(key.group).key_count -= 1;
@@ -281,7 +292,8 @@ impl Queues {
         let group = self.groups.get_mut(group);
         group.key_count += 1;
         match state {
-            // A group has a waiting list for each length of delay, so appending keeps each list ordered by due time.
+            // A group has a waiting list for each length of delay, so appending keeps each list
+            // ordered by due time.
             KeyState::Waiting => group.waiting.list_for(backoff).push_back(id),
             KeyState::Due => self.due.push_back(id),
             KeyState::Stale => self.stale.push(id),
@@ -312,7 +324,8 @@ impl Queues {
         events
     }
 
-    /// Applies `change` to a key's record of its stored events, and adjusts the total of parked events to match.
+    /// Applies `change` to a key's record of its stored events, and adjusts the total of parked
+    /// events to match.
     fn update_stored(&mut self, id: QueueId, change: impl FnOnce(&mut BlockedKey)) {
         let Some(key) = self.keys.get_mut(&id) else { return };
         self.store.parked_events -= u64::from(key.stored_count);

@@ -1,8 +1,10 @@
-//! Collects receipts, and holds the confirmed position back until they are stored, so that a crash cannot lose one.
+//! Collects receipts, and holds the confirmed position back until they are stored, so that a crash
+//! cannot lose one.
 //!
-//! The core adds a receipt for each event that is acknowledged or discarded, and calls [`Recorder::advance`] to learn
-//! which position it may confirm. A receipt is first *pending*, then part of a write that the store has yet to answer,
-//! and finally *recorded*. Its *disposition* is the event's outcome with the details, such as the sink and topic.
+//! The core adds a receipt for each event that is acknowledged or discarded, and calls
+//! [`Recorder::advance`] to learn which position it may confirm. A receipt is first *pending*, then
+//! part of a write that the store has yet to answer, and finally *recorded*. Its *disposition* is
+//! the event's outcome with the details, such as the sink and topic.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,11 +23,11 @@ use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::{ClusterIdentity, RecordOffset};
 
-/// The longest interval between two writes of receipts. Confirmation waits for these writes, so the interval also bounds
-/// how many delivered events are sent again after a crash.
+/// The longest interval between two writes of receipts. Confirmation waits for these writes, so the
+/// interval also bounds how many delivered events are sent again after a crash.
 const MAX_WRITE_INTERVAL: Duration = Duration::from_millis(250);
-/// The write interval at the start of a session. It is short, so that a relay in a crash loop still confirms what it
-/// has sent. It grows by an eighth with each write.
+/// The write interval at the start of a session. It is short, so that a relay in a crash loop still
+/// confirms what it has sent. It grows by an eighth with each write.
 const INITIAL_WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// This many receipts are written without waiting for the interval.
 const EARLY_WRITE_RECEIPTS: usize = 5000;
@@ -34,16 +36,20 @@ const MAX_PENDING_RECEIPTS: usize = 200_000;
 
 #[derive(Debug)]
 pub(super) struct Recorder {
-    /// Whether the store takes receipts. If not, every settled position may be confirmed immediately.
+    /// Whether the store takes receipts. If not, every settled position may be confirmed
+    /// immediately.
     is_enabled: bool,
     pending: Receipts,
-    /// The writes that the store has not answered, oldest first, each with the position that may be confirmed after it.
+    /// The writes that the store has not answered, oldest first, each with the position that may
+    /// be confirmed after it.
     writes: VecDeque<(Arc<[ReceiptBatch]>, Position)>,
-    /// The position that may be confirmed: every event before it has a stored receipt or is parked.
+    /// The position that may be confirmed: every event before it has a stored receipt or is
+    /// parked.
     recorded: Position,
     next_write: Instant,
     interval: Duration,
-    /// The disposition of the latest acknowledged event. It is overwritten in place to avoid allocations per event.
+    /// The disposition of the latest acknowledged event. It is overwritten in place to avoid
+    /// allocations per event.
     disposition_buffer: Disposition,
 }
 
@@ -62,8 +68,9 @@ impl Recorder {
         }
     }
 
-    /// Adds a receipt for an event, or its dead letter, that a broker has acknowledged. `created` is the row's creation
-    /// time, if the caller knows it. `cluster` and `record` say where Kafka stored the event.
+    /// Adds a receipt for an event, or its dead letter, that a broker has acknowledged. `created`
+    /// is the row's creation time, if the caller knows it. `cluster` and `record` say where
+    /// Kafka stored the event.
     pub(super) fn add_acknowledged(
         &mut self,
         event: &RoutedEvent,
@@ -77,7 +84,8 @@ impl Recorder {
             return;
         }
 
-        // The receipt omits RabbitMQ's routing key, which can differ for every event, so that events share a disposition.
+        // The receipt omits RabbitMQ's routing key, which can differ for every event, so that
+        // events share a disposition.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
         let disposition = &mut self.disposition_buffer;
@@ -96,7 +104,8 @@ impl Recorder {
         self.pending.add_event(identity, disposition, acknowledged_at, record);
     }
 
-    /// Adds a receipt for an event that will not be delivered. `disposition` is called only if receipts are enabled.
+    /// Adds a receipt for an event that will not be delivered. `disposition` is called only if
+    /// receipts are enabled.
     pub(super) fn add_discarded(
         &mut self,
         event: &OutboxEvent,
@@ -115,9 +124,9 @@ impl Recorder {
         }
     }
 
-    /// Adds a write of the pending receipts to `jobs` if one is due, and returns the position that may be confirmed.
-    /// All events up to `settled` are settled. `is_draining` means that the session is about to end, so writes do not wait
-    /// for the interval.
+    /// Adds a write of the pending receipts to `jobs` if one is due, and returns the position that
+    /// may be confirmed. All events up to `settled` are settled. `is_draining` means that the
+    /// session is about to end, so writes do not wait for the interval.
     pub(super) fn advance(
         &mut self,
         settled: Position,
@@ -125,8 +134,9 @@ impl Recorder {
         now: Instant,
         jobs: &mut Vec<StoreJob>,
     ) -> Position {
-        // `Remove` deletes parked events that have been delivered. Their receipts must be written first, or a crash between
-        // the two jobs would leave an event with neither a parked row nor a receipt.
+        // `Remove` deletes parked events that have been delivered. Their receipts must be written
+        // first, or a crash between the two jobs would leave an event with neither a parked
+        // row nor a receipt.
         let mut first_removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
         if first_removal.is_some() && sabotage::active(Fault::RemoveBeforeReceipt) {
             first_removal = None;
@@ -147,8 +157,9 @@ impl Recorder {
             self.interval = (self.interval + self.interval / 8).min(MAX_WRITE_INTERVAL);
         }
 
-        // With no receipt pending, all receipts up to `settled` have been submitted. That position may therefore be confirmed
-        // when the newest write is answered, or immediately if no write is outstanding.
+        // With no receipt pending, all receipts up to `settled` have been submitted. That position
+        // may therefore be confirmed when the newest write is answered, or immediately if
+        // no write is outstanding.
         if self.pending.count() == 0 {
             match self.writes.back_mut() {
                 Some((_, position)) => *position = settled,
@@ -165,7 +176,8 @@ impl Recorder {
         }
     }
 
-    /// Returns when the next write is due, or `None` if no receipt is pending or an earlier write is unanswered.
+    /// Returns when the next write is due, or `None` if no receipt is pending or an earlier write
+    /// is unanswered.
     pub(super) fn next_due(&self) -> Option<Instant> {
         (self.pending.count() > 0 && self.writes.is_empty()).then_some(self.next_write)
     }
@@ -180,12 +192,14 @@ impl Recorder {
         self.pending.count() >= MAX_PENDING_RECEIPTS
     }
 
-    /// Returns the receipts that are not known to be stored: those of unanswered writes, and the pending ones.
+    /// Returns the receipts that are not known to be stored: those of unanswered writes, and the
+    /// pending ones.
     pub(super) fn unrecorded(&self) -> impl Iterator<Item = &ReceiptBatch> {
         self.writes.iter().flat_map(|(batches, _)| &**batches).chain(self.pending.batches())
     }
 
-    /// Counts the unrecorded receipts with this event ID, in the tables that `includes` selects by schema and name.
+    /// Counts the unrecorded receipts with this event ID, in the tables that `includes` selects by
+    /// schema and name.
     pub(super) fn count_unrecorded(
         &self,
         id: &str,
@@ -199,8 +213,8 @@ impl Recorder {
     }
 }
 
-/// Returns the disposition of an event that `route` drops. With `None`, no route matched, and the setting
-/// `on_unmatched` dropped it. The text numbers the routes from 1.
+/// Returns the disposition of an event that `route` drops. With `None`, no route matched, and the
+/// setting `on_unmatched` dropped it. The text numbers the routes from 1.
 pub(super) fn dropped_by(route: Option<RouteIndex>, reason: Option<&str>) -> Disposition {
     let by = route.map_or("`on_unmatched`".to_owned(), |RouteIndex(index)| {
         format!("route {}", u32::from(index) + 1)
@@ -212,7 +226,8 @@ pub(super) fn dropped_by(route: Option<RouteIndex>, reason: Option<&str>) -> Dis
 mod tests {
     use super::*;
 
-    /// Adds receipts at a steady rate, with a store that answers immediately. Returns the time of each write in ms.
+    /// Adds receipts at a steady rate, with a store that answers immediately. Returns the time of
+    /// each write in ms.
     fn write_times_ms(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let position = Position::default();

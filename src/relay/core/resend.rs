@@ -37,11 +37,13 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
                 parker.recall_blocked(cx);
             }
 
-            // Start noting the live events of these keys, and release those that the previous watch held back.
+            // Start noting the live events of these keys, and release those that the previous watch
+            // held back.
             let held = cx.resending.watch(keys);
             parker.release_live(cx, held);
-            // The stream can deliver a transaction before queries see its rows. The resender gets the recent transaction IDs,
-            // so that it can wait for those rows before it reads the table.
+            // The stream can deliver a transaction before queries see its rows. The resender gets
+            // the recent transaction IDs, so that it can wait for those rows before it
+            // reads the table.
             reply
                 .send(WatchedKeys { recent_xids: cx.resending.recent_transactions(), parked })
                 .ok();
@@ -60,8 +62,9 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
         route_and_send(cx, parker, &page, event);
     }
 
-    // All known rows of these keys have been sent, so the resender needs their noted live events next. `end_key` returns those, and
-    // the held-back live events that need not wait any longer.
+    // All known rows of these keys have been sent, so the resender needs their noted live events
+    // next. `end_key` returns those, and the held-back live events that need not wait any
+    // longer.
     for key in page.ended {
         let (noted, held) = cx.resending.end_key(key, cx.now.instant);
         cx.resending.reporter.report(ResendReport::Noted(key, noted));
@@ -78,7 +81,8 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
 fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
     let ResentEvent { ticket, event, transaction, is_omitted } = event;
     let key = cx.pipeline.router.ordering_key(&event);
-    // This is the rejection of an event that the configuration drops, and that therefore has no destination.
+    // This is the rejection of an event that the configuration drops, and that therefore has no
+    // destination.
     let discarded = || {
         let destination = None;
         (ResendRejection::Discarded, Failure::definite("no route delivers the event"), destination)
@@ -90,16 +94,16 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
         // the sink.
         Routed::Deliver(event) => {
             match event.into_resent(&page.requested_at, page.redirect_to.as_ref()) {
-                // The resender has given up on this event or its key. It submits the event only to learn which destination
-                // lacks it, so nothing is sent.
+                // The resender has given up on this event or its key. It submits the event only to
+                // learn which destination lacks it, so nothing is sent.
                 Some(event) if is_omitted => (
                     ResendRejection::Other,
                     Failure::definite("this resend has already failed for the event or its key"),
                     Some(event.destination.name().into_owned()),
                 ),
                 Some(event) => {
-                    // A resent event does not come from the stream. It gets an artificial place from a counter, and reserves no
-                    // window space.
+                    // A resent event does not come from the stream. It gets an artificial place
+                    // from a counter, and reserves no window space.
                     let place = Place::new(&transaction, cx.resending.next_number());
                     let event = Unsettled::new(
                         event,
@@ -152,8 +156,9 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
             return;
         }
         Routed::Undeliverable(event) => {
-            // `classify_rejection` returns `Discarded` if the route drops or dead-letters such events. A schema violation must
-            // not count as such a deliberate discard, because the event may have been delivered under an earlier schema.
+            // `classify_rejection` returns `Discarded` if the route drops or dead-letters such
+            // events. A schema violation must not count as such a deliberate discard,
+            // because the event may have been delivered under an earlier schema.
             let error_code = event.code;
             let rejection = if SCHEMA_CODES.contains(&error_code) {
                 ResendRejection::SchemaViolation
@@ -179,7 +184,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
     );
 }
 
-/// Queues a routed event for its sink, or reports that its destination is blocked or that its key must wait.
+/// Queues a routed event for its sink, or reports that its destination is blocked or that its key
+/// must wait.
 fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unsettled) {
     let groups = &parker.queues().groups;
     let routed = &event.event;
@@ -193,7 +199,8 @@ fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unse
     } else if parker.blocking_group(routed, event.place).is_some()
         || cx.resending.reporter.must_withhold(ticket, routed.ordering_key)
     {
-        // The key has held or parked events, or is paused, or the event belongs to an earlier watch.
+        // The key has held or parked events, or is paused, or the event belongs to an earlier
+        // watch.
         resent::on_blocked(cx, parker, ticket, &event);
     } else {
         cx.send(event);

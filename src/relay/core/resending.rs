@@ -32,20 +32,22 @@ use crate::relay::resend::NotedEvent;
 use crate::relay::source::ReadFrom;
 use crate::routing::RoutedEvent;
 
-/// How many streamed transaction IDs are remembered. They must include every transaction that the stream has delivered
-/// but queries do not see yet. A database connection has at most one of those, so the limit is sized to exceed the
-/// number of connections.
+/// How many streamed transaction IDs are remembered. They must include every transaction that the
+/// stream has delivered but queries do not see yet. A database connection has at most one of those,
+/// so the limit is sized to exceed the number of connections.
 const MAX_RECENT_TRANSACTIONS: usize = 10_000;
 /// A key starts to hold its live events only if at most this many noted events remain to be resent.
 const MAX_NOTED_EVENTS_FOR_HOLD: usize = 500;
-/// The limit on the noted events of all keys, which bounds the memory of a slow resend with busy keys.
+/// The limit on the noted events of all keys, which bounds the memory of a slow resend with busy
+/// keys.
 const MAX_NOTED_EVENTS: usize = 50_000;
 /// How long a key may hold its live events.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Resending {
-    /// The IDs of the latest transactions from the replication stream. It is empty in a session that polls or backfills.
+    /// The IDs of the latest transactions from the replication stream. It is empty in a session
+    /// that polls or backfills.
     recent_xids: VecDeque<u32>,
     /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
@@ -55,23 +57,26 @@ pub struct Resending {
     sequence: u32,
     held_count: usize,
     noted_count: usize,
-    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key can end until the next `watch`.
+    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key can end
+    /// until the next `watch`.
     has_overflowed: bool,
 }
 
 #[derive(Debug, Default)]
 struct WatchedKey {
     noted: Vec<NotedEvent>,
-    /// The time at which the hold began, and the held events. It is `None` unless the key is holding.
+    /// The time at which the hold began, and the held events. It is `None` unless the key is
+    /// holding.
     held: Option<(Instant, Vec<Unsettled>)>,
 }
 
 impl Resending {
-    /// Remembers a streamed transaction. The stream can deliver it before queries see its rows, so the resender must wait
-    /// until it is visible, or would miss a key's newest event.
+    /// Remembers a streamed transaction. The stream can deliver it before queries see its rows, so
+    /// the resender must wait until it is visible, or would miss a key's newest event.
     ///
-    /// Polled and backfilled rows are ignored, because they are visible already. Their transaction ID may also come from a
-    /// column that was written on another server, so that a wait for it would never end.
+    /// Polled and backfilled rows are ignored, because they are visible already. Their transaction
+    /// ID may also come from a column that was written on another server, so that a wait for it
+    /// would never end.
     pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
@@ -82,7 +87,8 @@ impl Resending {
         self.recent_xids.push_back(xid);
     }
 
-    /// Returns the IDs of the transactions that must be visible before the resender reads the table.
+    /// Returns the IDs of the transactions that must be visible before the resender reads the
+    /// table.
     pub fn recent_transactions(&self) -> Vec<u32> {
         self.recent_xids.iter().copied().collect()
     }
@@ -92,8 +98,8 @@ impl Resending {
         self.held_count
     }
 
-    /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted
-    /// events, unless an overflow has left them incomplete.
+    /// Replaces the watched keys, and returns the events that were held. A key that stays watched
+    /// keeps its noted events, unless an overflow has left them incomplete.
     pub fn watch(&mut self, keys: Vec<u64>) -> Vec<Unsettled> {
         let held = self.release_all();
         let mut earlier = std::mem::take(&mut self.watched);
@@ -118,7 +124,8 @@ impl Resending {
         self.note_id(event.ordering_key, &event.id, &event.transaction);
     }
 
-    /// Notes a live event by its ID if its ordering key is watched. The event need not be routed yet.
+    /// Notes a live event by its ID if its ordering key is watched. The event need not be routed
+    /// yet.
     pub fn note_id(&mut self, key: Option<u64>, id: &[u8], transaction: &Transaction) {
         if !self.has_overflowed
             && let Some(key) = key
@@ -134,8 +141,8 @@ impl Resending {
         }
     }
 
-    /// Keeps a live event and returns `None` if its key is holding. Otherwise returns the event for sending, after
-    /// noting it if its key is watched.
+    /// Keeps a live event and returns `None` if its key is holding. Otherwise returns the event for
+    /// sending, after noting it if its key is watched.
     pub fn hold_or_note(&mut self, event: Unsettled) -> Option<Unsettled> {
         let watched = event.event.ordering_key.and_then(|key| self.watched.get_mut(&key));
         let Some(watched) = watched else { return Some(event) };
@@ -150,8 +157,8 @@ impl Resending {
 
     /// Tries to end a key whose known rows have all been resent. Returns two lists:
     ///
-    /// - The noted events, which must be resent next. The key has ended if there are none. `None` means that they are
-    ///   unknown, because the key is not watched or too many events were noted.
+    /// - The noted events, which must be resent next. The key has ended if there are none. `None`
+    ///   means that they are unknown, because the key is not watched or too many events were noted.
     /// - The held events that are now released. They stay held if there are noted events to resend.
     pub fn end_key(&mut self, key: u64, now: Instant) -> (Option<Vec<NotedEvent>>, Vec<Unsettled>) {
         if self.has_overflowed {
@@ -178,13 +185,15 @@ impl Resending {
         self.release_if(|_| true)
     }
 
-    /// Ends the holds that have timed out, and returns their events. Does nothing while no event is held.
+    /// Ends the holds that have timed out, and returns their events. Does nothing while no event is
+    /// held.
     pub fn release_overdue(&mut self, now: Instant) -> Vec<Unsettled> {
         let has_held = self.held_count > 0;
         self.release_if(|since| has_held && now - since >= HOLD_TIMEOUT)
     }
 
-    /// Ends the hold of one key, and returns its events. `None` stands for an event without a key, and releases nothing.
+    /// Ends the hold of one key, and returns its events. `None` stands for an event without a key,
+    /// and releases nothing.
     pub fn release_key(&mut self, key: Option<u64>) -> Vec<Unsettled> {
         let held = key.and_then(|key| self.watched.get_mut(&key)?.held.take());
         self.release(held.map(|(_, events)| events).unwrap_or_default())
@@ -200,7 +209,8 @@ impl Resending {
         self.release(events)
     }
 
-    /// Returns formerly held events in commit order. They are about to be sent, so they are noted like other live events.
+    /// Returns formerly held events in commit order. They are about to be sent, so they are noted
+    /// like other live events.
     fn release(&mut self, mut events: Vec<Unsettled>) -> Vec<Unsettled> {
         self.held_count -= events.len();
         events.sort_by_key(|event| event.origin.number());
@@ -210,14 +220,15 @@ impl Resending {
         events
     }
 
-    /// Returns a new number from which to build a resent event's place. The core tells events apart by their places, and a
-    /// resent event gets none from the stream.
+    /// Returns a new number from which to build a resent event's place. The core tells events apart
+    /// by their places, and a resent event gets none from the stream.
     pub fn next_number(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
 
-    /// Recomputes the counters, and panics at a difference. `origins` are those of the events queued or in flight.
+    /// Recomputes the counters, and panics at a difference. `origins` are those of the events
+    /// queued or in flight.
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self, origins: &[super::unsettled::Origin]) {
         let held = self.watched.values().flat_map(|it| &it.held).flat_map(|(_, events)| events);

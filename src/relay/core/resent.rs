@@ -41,7 +41,8 @@ pub(super) fn on_ack(
     }
 }
 
-/// Reports a failed delivery: as a final rejection if the event itself is at fault, or else as an attempt to retry.
+/// Reports a failed delivery: as a final rejection if the event itself is at fault, or else as an
+/// attempt to retry.
 pub(super) fn on_failure(
     cx: &mut Context<'_>,
     ticket: ResendTicket,
@@ -65,7 +66,8 @@ pub(super) fn on_blocked(
     ticket: ResendTicket,
     event: &Unsettled,
 ) {
-    // The event is withheld if its key is paused, or if the resender has since moved on to a new batch of keys.
+    // The event is withheld if its key is paused, or if the resender has since moved on to a new
+    // batch of keys.
     if cx.resending.reporter.must_withhold(ticket, event.event.ordering_key) {
         return report_undelivered(cx, ticket, event, ResendResult::Withheld);
     }
@@ -75,16 +77,17 @@ pub(super) fn on_blocked(
             "events that a pause or an outage has delayed must be delivered first",
         )
         .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress, and `{RESUME}` ends a pause"));
-        // The resender gives up on a key that keeps failing while its destination works. Omitting `healthy_at` makes it
-        // treat this attempt as part of an outage, and keep retrying.
+        // The resender gives up on a key that keeps failing while its destination works. Omitting
+        // `healthy_at` makes it treat this attempt as part of an outage, and keep retrying.
         let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
         return report_undelivered(cx, ticket, event, ResendResult::Failed(attempt));
     }
 
-    // The key waits for a reason other than an outage. If the destination works, report that, so that the resender
-    // eventually gives up on the key.
+    // The key waits for a reason other than an outage. If the destination works, report that, so
+    // that the resender eventually gives up on the key.
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
-    // Without a lane, `why_open` checks only the circuit breakers of the sink and the destination, and not of a partition.
+    // Without a lane, `why_open` checks only the circuit breakers of the sink and the destination,
+    // and not of a partition.
     let lane = None;
     let is_healthy = !sink.is_unreachable() && sink.breakers.why_open(&event.event, lane).is_none();
     let failure = Failure::transient(
@@ -99,7 +102,8 @@ pub(super) fn on_blocked(
     report_undelivered(cx, ticket, event, ResendResult::Failed(attempt));
 }
 
-/// Classifies a rejection. It is `Discarded` if the route's policy would drop or dead-letter the event for this failure.
+/// Classifies a rejection. It is `Discarded` if the route's policy would drop or dead-letter the
+/// event for this failure.
 pub(super) fn classify_rejection(
     cx: &Context<'_>,
     route: Option<RouteIndex>,
@@ -132,10 +136,11 @@ pub(super) fn report_undelivered(
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
-        // Every result but a final rejection pauses the key, because the event will be retried. A rejection pauses it only if
-        // the receiver discards duplicates, until the resender has stored the rejection. Otherwise a restart could send the
-        // event again, this time successfully. The receiver would discard the repeats of the key's later events, and so end
-        // on this older one.
+        // Every result but a final rejection pauses the key, because the event will be retried. A
+        // rejection pauses it only if the receiver discards duplicates, until the resender
+        // has stored the rejection. Otherwise a restart could send the event again, this
+        // time successfully. The receiver would discard the repeats of the key's later events, and
+        // so end on this older one.
         pauses_key: !matches!(result, ResendResult::Rejected(..))
             || may_deduplicate(cx, Some(event.sink)),
         result,

@@ -30,7 +30,8 @@ impl Saboteur {
         vec![event]
     }
 
-    /// Holds one event back, and returns it after the next event of the same key. Events of other keys pass meanwhile.
+    /// Holds one event back, and returns it after the next event of the same key. Events of other
+    /// keys pass meanwhile.
     fn swap_with_next(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
         match self.delayed.take() {
             Some(delayed) if delayed.ordering_key == event.ordering_key => vec![event, delayed],

@@ -49,7 +49,8 @@ impl Shutdown {
         !matches!(self.reason(), Some(Drain::SourceLost(_)))
     }
 
-    /// Returns how the session ends once it has drained or its deadline has passed, and `None` until then.
+    /// Returns how the session ends once it has drained or its deadline has passed, and `None`
+    /// until then.
     pub(super) fn end(
         &self,
         now: Instant,

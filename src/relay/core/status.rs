@@ -1,5 +1,6 @@
-//! Derives what the core publishes on each timer tick: the relay's *state*, such as streaming, blocked or halted, and the
-//! detailed *status* for `/status`. This module only reads the core's parts.
+//! Derives what the core publishes on each timer tick: the relay's *state*, such as streaming,
+//! blocked or halted, and the detailed *status* for `/status`. This module only reads the core's
+//! parts.
 
 use tracing::debug;
 
@@ -23,8 +24,9 @@ use crate::routing::SinkIndex;
 pub(super) struct StatusView<'a> {
     pub(super) cx: &'a Context<'a>,
     pub(super) parker: &'a Parker,
-    /// The source's latest report about itself: why the stream may miss new events (`gap`), what delays reading (`stall`),
-    /// and why the stored state cannot be read or written (`state_error`).
+    /// The source's latest report about itself: why the stream may miss new events (`gap`), what
+    /// delays reading (`stall`), and why the stored state cannot be read or written
+    /// (`state_error`).
     pub(super) health: &'a Health,
     /// The failure that has stopped the source until an operator acts, if there is one.
     pub(super) source_halt: Option<&'a Failure>,
@@ -188,7 +190,8 @@ impl StatusView<'_> {
         !is_stopped && self.cx.pipeline.dispatch.is_any_reachable()
     }
 
-    /// Returns the state of a session that is about to end, or `None` if there is nothing to report.
+    /// Returns the state of a session that is about to end, or `None` if there is nothing to
+    /// report.
     fn draining(&self) -> Option<State> {
         match self.cx.shutdown.reason()? {
             // The relay streams again in a moment.
@@ -208,7 +211,8 @@ impl StatusView<'_> {
         }
     }
 
-    /// Returns a sink's own status, completed with the destinations that held or parked events wait for.
+    /// Returns a sink's own status, completed with the destinations that held or parked events wait
+    /// for.
     fn sink_status(&self, sink: &SinkDispatcher) -> SinkStatus {
         let mut status = sink.status();
         if let Some(failure) = &self.cx.pipeline.startup_failure {
@@ -218,9 +222,10 @@ impl StatusView<'_> {
         }
         status.throttled = sink.throttling(self.cx.now.instant);
 
-        // If an operator skips all the events that opened a circuit breaker, the breaker stays open although nothing waits for
-        // it. To avoid a false alarm, open breakers are shown only if events wait because of a failure of this sink, or a
-        // destination is blocked.
+        // If an operator skips all the events that opened a circuit breaker, the breaker stays open
+        // although nothing waits for it. To avoid a false alarm, open breakers are shown
+        // only if events wait because of a failure of this sink, or a destination is
+        // blocked.
         let has_failing_events =
             self.parker.queues().groups.failing_causes(sink.index).any(|cause| !cause.is_pause());
         if has_failing_events || !status.blocked.is_empty() {
@@ -281,7 +286,8 @@ impl StatusView<'_> {
         [window].into_iter().chain(write_failure).collect()
     }
 
-    /// Describes the event that holds back the confirmed position. A sink has it, or else it is held in memory.
+    /// Describes the event that holds back the confirmed position. A sink has it, or else it is
+    /// held in memory.
     fn oldest_unsettled(&self) -> Option<OldestUnsettledEvent> {
         let sequence_number = self.cx.acks.oldest_unsettled()?;
         let dispatch = &self.cx.pipeline.dispatch;

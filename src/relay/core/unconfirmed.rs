@@ -3,8 +3,8 @@
 //! The core passes it to the sinks on each tick, so that they keep their state for a topic whose
 //! events could still be redelivered.
 //!
-//! Instead of a time for each event, this module keeps one *sample*: how far the stream had been read at some moment. Once that
-//! position is confirmed, it takes the next sample.
+//! Instead of a time for each event, this module keeps one *sample*: how far the stream had been
+//! read at some moment. Once that position is confirmed, it takes the next sample.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ pub(super) struct StreamSample {
     pub(super) taken_at: Instant,
     /// The position of the last commit or keepalive.
     pub(super) position: Position,
-    /// Whether a transaction was partly read. Its commit lies after `position`, so its events are confirmed only once a
-    /// later position is.
+    /// Whether a transaction was partly read. Its commit lies after `position`, so its events are
+    /// confirmed only once a later position is.
     pub(super) in_transaction: bool,
 }
 
@@ -35,7 +35,8 @@ impl UnconfirmedAge {
         Self { confirmed_until: session_start, sample: None }
     }
 
-    /// Records the `confirmed` position, and keeps `current` as the sample unless an earlier one is still unconfirmed.
+    /// Records the `confirmed` position, and keeps `current` as the sample unless an earlier one is
+    /// still unconfirmed.
     pub(super) fn observe(&mut self, current: StreamSample, confirmed: Position) {
         let sample = *self.sample.get_or_insert(current);
         let is_confirmed = if sample.in_transaction {
@@ -66,7 +67,8 @@ mod tests {
         for (second, read, in_transaction, confirmed, expected_age) in [
             // Everything that was read is confirmed.
             (1, 10, false, 10, 0),
-            // The sample of second 2 is inside a transaction, so confirming its position is not enough.
+            // The sample of second 2 is inside a transaction, so confirming its position is not
+            // enough.
             (2, 10, true, 10, 1),
             (50, 90, false, 10, 49),
             // That sample is confirmed, so the age counts from second 2.

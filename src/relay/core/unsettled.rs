@@ -1,5 +1,5 @@
-//! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts pass it to each
-//! other, and its [`Origin`] tells them what to do with its outcome.
+//! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts
+//! pass it to each other, and its [`Origin`] tells them what to do with its outcome.
 
 use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
@@ -15,8 +15,9 @@ pub struct Unsettled {
     pub event: RoutedEvent,
     /// The record of the event's earlier rejections, if it has one.
     pub refusal: Option<Box<Refusal>>,
-    /// The window space of the buffer that the source read the event into. The events of one buffer share this reservation, so the space
-    /// stays reserved while any of them is in memory.
+    /// The window space of the buffer that the source read the event into. The events of one
+    /// buffer share this reservation, so the space stays reserved while any of them is in
+    /// memory.
     pub share: WindowReservation,
 }
 
@@ -25,7 +26,8 @@ pub struct Unsettled {
 pub enum Origin {
     /// The event comes directly from the source. `number` is its sequence number in commit order.
     Live { number: u64 },
-    /// The event was held in memory, and is now being retried. It keeps the `number` that it had as a live event.
+    /// The event was held in memory, and is now being retried. It keeps the `number` that it had as
+    /// a live event.
     Held { number: u64, retry: RetryId },
     /// The event is parked, and was loaded from the store for a retry.
     Stored { retry: RetryId },
@@ -42,7 +44,8 @@ impl Origin {
         if let Self::Resent(ticket) = self { Some(ticket) } else { None }
     }
 
-    /// Returns the event's sequence number, or `None` if the confirmed position does not wait for the event.
+    /// Returns the event's sequence number, or `None` if the confirmed position does not wait for
+    /// the event.
     pub fn number(self) -> Option<u64> {
         match self {
             Self::Live { number } | Self::Held { number, .. } => Some(number),
@@ -68,14 +71,16 @@ impl Unsettled {
         Self { refusal: refusal.map(Box::new), ..self }
     }
 
-    /// Whether an earlier attempt to deliver the event has failed. A `refusal` alone does not prove that: with zero
-    /// attempts, it only records why the event had to wait, for example for its schema to be reloaded.
+    /// Whether an earlier attempt to deliver the event has failed. A `refusal` alone does not prove
+    /// that: with zero attempts, it only records why the event had to wait, for example for its
+    /// schema to be reloaded.
     pub fn was_rejected(&self) -> bool {
         self.refusal.as_ref().is_some_and(|it| it.attempts > 0)
     }
 
-    /// Returns the parking queue that the event joins if it has to wait: that of its sink and ordering key.
-    /// An event without an ordering key has a queue of its own, which its place identifies.
+    /// Returns the parking queue that the event joins if it has to wait: that of its sink and
+    /// ordering key. An event without an ordering key has a queue of its own, which its place
+    /// identifies.
     pub fn queue(&self) -> QueueId {
         QueueId::new(Some(self.event.sink), self.event.ordering_key, self.place)
     }

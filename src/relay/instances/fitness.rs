@@ -101,7 +101,8 @@ impl SinkTestHistory {
         self.reconsider(others_after);
     }
 
-    /// Repeats the comparison if this instance is not fit. Nothing changes while no reference is tested.
+    /// Repeats the comparison if this instance is not fit. Nothing changes while no reference is
+    /// tested.
     pub(in crate::relay) fn reconsider(&mut self, others: &[InstanceEntry]) {
         if self.fitness != Fitness::Fit
             && let Some(faults) = &self.faults

@@ -16,8 +16,9 @@ pub struct InstanceEntry {
     /// Identifies the process. The entry is stored under this key.
     #[serde(skip)]
     pub process: String,
-    /// The fencing epoch of the latest session that the instance had seen. There is no heartbeat, so that
-    /// idle instances write nothing. Instead, the running instances renew their entries for each session.
+    /// The fencing epoch of the latest session that the instance had seen. There is no heartbeat,
+    /// so that idle instances write nothing. Instead, the running instances renew their
+    /// entries for each session.
     pub epoch: i64,
     /// The name for operators, such as `pid 7 on web-1`.
     pub name: String,

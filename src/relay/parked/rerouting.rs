@@ -1,7 +1,8 @@
-//! Recomputes the sink, destination and ordering key of a parked event under the current configuration.
+//! Recomputes the sink, destination and ordering key of a parked event under the current
+//! configuration.
 //!
-//! A store does this for all its events before each session. Otherwise, new events would overtake those that are stored
-//! under an old sink name or ordering key.
+//! A store does this for all its events before each session. Otherwise, new events would overtake
+//! those that are stored under an old sink name or ordering key.
 
 use bytes::Bytes;
 
@@ -23,8 +24,8 @@ pub struct Assignment {
     /// The sink's name, or `None` if no route delivers the event.
     pub sink: Option<String>,
     pub destination: String,
-    /// The parts of the ordering key, each `None` if it is NULL. The field is `None` for an event without a key, and an
-    /// empty list if the key is unknown.
+    /// The parts of the ordering key, each `None` if it is NULL. The field is `None` for an event
+    /// without a key, and an empty list if the key is unknown.
     pub key: Option<Vec<Option<Bytes>>>,
 }
 
@@ -41,7 +42,8 @@ impl Rerouter {
         }
 
         let ParkedEvent { event, transaction, .. } = stored;
-        // An event that has become a dead letter is routed to its dead-letter destination instead of its original one.
+        // An event that has become a dead letter is routed to its dead-letter destination instead
+        // of its original one.
         let (sink, destination) =
             match self.router.reroute(event.clone(), transaction, stored.dead_letter_cause()) {
                 Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
@@ -55,18 +57,23 @@ impl Rerouter {
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
             destination: match stored.state {
-                // These events still await delivery. `Halted` is the stored copy of an event that the relay keeps in memory.
+                // These events still await delivery. `Halted` is the stored copy of an event that
+                // the relay keeps in memory.
                 ParkedState::Parked | ParkedState::Halted => destination,
-                // These events are no longer retried, so they keep the destination at which they were rejected.
+                // These events are no longer retried, so they keep the destination at which they
+                // were rejected.
                 ParkedState::Dead | ParkedState::Skipped => stored.destination.clone(),
             },
             key: match self.router.key_parts(event, transaction) {
-                // A dead letter has no key, because the events of its original key no longer wait for it.
+                // A dead letter has no key, because the events of its original key no longer wait
+                // for it.
                 _ if stored.dead_letter_cause().is_some() => None,
-                // A migration has left the row's columns uncertain, so its stored key may differ from that of the later events.
+                // A migration has left the row's columns uncertain, so its stored key may differ
+                // from that of the later events.
                 table_wide_key if event.column_hold().is_some() => table_wide_key,
-                // An empty list means that the router cannot determine the key. For a table's row, that happens if the
-                // configuration no longer describes it, so the stored key is kept.
+                // An empty list means that the router cannot determine the key. For a table's row,
+                // that happens if the configuration no longer describes it, so the
+                // stored key is kept.
                 Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),
                 key => key,
             },

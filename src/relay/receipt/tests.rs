@@ -1,7 +1,9 @@
-//! Tests the stored form of receipts: the digests that identify an event, and the batches that hold them.
+//! Tests the stored form of receipts: the digests that identify an event, and the batches that hold
+//! them.
 //!
-//! A *disposition* is an outcome with the details that many receipts share, such as the route that dropped the events.
-//! A `ReceiptKey` has digests of an event's ID and of its creation time, if known, which tells reused IDs apart.
+//! A *disposition* is an outcome with the details that many receipts share, such as the route that
+//! dropped the events. A `ReceiptKey` has digests of an event's ID and of its creation time, if
+//! known, which tells reused IDs apart.
 
 use proptest::prelude::*;
 
@@ -13,7 +15,8 @@ fn time(micros: i64) -> Timestamp {
 
 #[test]
 fn the_stored_digests_never_change() {
-    // The ID and the creation time are arbitrary. If their digests changed, the receipts of earlier releases would no longer be found.
+    // The ID and the creation time are arbitrary. If their digests changed, the receipts of earlier
+    // releases would no longer be found.
     let key = ReceiptKey::new(b"order-17", Some(time(1_796_029_500_000_250)));
     insta::assert_snapshot!(format!("{:02x?}", key.to_bytes()), @"[d8, ea, 63, 69, 55, f0, 1e, 5c, c7, 15]");
 }
@@ -32,7 +35,8 @@ fn a_reused_id_matches_only_without_a_creation_time() {
 #[test]
 fn a_batch_has_one_table_and_a_bounded_size() {
     let mut receipts = Receipts::default();
-    // Only the tables matter here. The outcome, the ID and the times are arbitrary, and optional details are left out.
+    // Only the tables matter here. The outcome, the ID and the times are arbitrary, and optional
+    // details are left out.
     let accepted =
         Disposition::new(FinalOutcome::Accepted, /* by */ None, /* reason */ None);
     let created = None;

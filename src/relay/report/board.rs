@@ -1,10 +1,13 @@
-//! Keeps the web UI's traffic statistics for one sink: the rate, the delays and the last error of each destination.
+//! Keeps the web UI's traffic statistics for one sink: the rate, the delays and the last error of
+//! each destination.
 //!
-//! The core's dispatcher feeds it. Acknowledgements are counted only while the web UI is open, and only a bounded number
-//! of destinations is listed. An event's *delay* is the time from its commit to its acknowledgement.
+//! The core's dispatcher feeds it. Acknowledgements are counted only while the web UI is open, and
+//! only a bounded number of destinations is listed. An event's *delay* is the time from its commit
+//! to its acknowledgement.
 //!
-//! The *board* is the table of these statistics, with one *row* for each destination and one for the sink's total. It also
-//! has a row for each *path*, which is a table together with a route that its events take.
+//! The *board* is the table of these statistics, with one *row* for each destination and one for
+//! the sink's total. It also has a row for each *path*, which is a table together with a route that
+//! its events take.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +24,15 @@ use crate::routing::{Destination, RoutedEvent};
 /// The most destinations that have a row of their own. The others count only in the sink's total.
 const MAX_LISTED_DESTINATIONS: usize = 20;
 
-/// The most tables that have a row of their own for one route. The others count only in the sink's total.
+/// The most tables that have a row of their own for one route. The others count only in the sink's
+/// total.
 const MAX_TABLES_PER_ROUTE: usize = 50;
 
 /// The length of a counting period. Rates and delays cover the current period and the previous one.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// A rate is computed over at least this time, so that it does not spike just after counting has begun.
+/// A rate is computed over at least this time, so that it does not spike just after counting has
+/// begun.
 const MIN_RATE_SECONDS: f64 = 0.25;
 
 #[derive(Debug)]
@@ -110,7 +115,8 @@ impl TrafficBoard {
         self.total.last_error = Some(error);
     }
 
-    /// Returns the destination's row, and adds it if necessary. Returns `None` if there is no room for another row.
+    /// Returns the destination's row, and adds it if necessary. Returns `None` if there is no room
+    /// for another row.
     fn row(&mut self, destination: &Destination) -> Option<&mut BoardRow> {
         let known = self.rows.iter().position(|(it, _)| it == destination);
         let index = known.unwrap_or(self.rows.len());
@@ -120,7 +126,8 @@ impl TrafficBoard {
         self.rows.get_mut(index).map(|(_, row)| row)
     }
 
-    /// Returns the row of the event's path, and adds it if necessary. Returns `None` if there is no room for another row.
+    /// Returns the row of the event's path, and adds it if necessary. Returns `None` if there is no
+    /// room for another row.
     fn path_row(&mut self, event: &RoutedEvent) -> Option<&mut BoardRow> {
         let shape = &event.event.shape;
         let tables = self.paths.entry(event.route.0).or_default();
@@ -143,10 +150,11 @@ impl TrafficBoard {
         destinations.chain(paths).chain([&mut self.total])
     }
 
-    /// Returns the sink's total, followed by the statistics of each listed destination. `unsettled` are the sink's events
-    /// that are not acknowledged.
+    /// Returns the sink's total, followed by the statistics of each listed destination. `unsettled`
+    /// are the sink's events that are not acknowledged.
     ///
-    /// A call means that the web UI is open, so acknowledgements are counted from now until [`Self::stop_counting`].
+    /// A call means that the web UI is open, so acknowledgements are counted from now until
+    /// [`Self::stop_counting`].
     pub fn traffic<'a>(
         &mut self,
         sink: &str,
@@ -159,7 +167,8 @@ impl TrafficBoard {
             self.current_period_start = now;
         }
         if starts_counting || now - self.current_period_start >= PERIOD {
-            // When counting starts, any counts are left over from the last time that the UI was open, and are discarded.
+            // When counting starts, any counts are left over from the last time that the UI was
+            // open, and are discarded.
             self.start_period(starts_counting, now);
         }
         self.recount_waiting(unsettled);
@@ -199,7 +208,8 @@ impl TrafficBoard {
         self.is_watched = false;
     }
 
-    /// Starts the next period. The current counts become the previous ones, unless `discard_counts` is set.
+    /// Starts the next period. The current counts become the previous ones, unless `discard_counts`
+    /// is set.
     fn start_period(&mut self, discard_counts: bool, now: Instant) {
         self.previous_period_start = self.current_period_start;
         self.current_period_start = now;
@@ -230,7 +240,8 @@ impl TrafficBoard {
 }
 
 impl BoardRow {
-    /// Returns the acknowledgements per second, given that both periods together have lasted `seconds`.
+    /// Returns the acknowledgements per second, given that both periods together have lasted
+    /// `seconds`.
     fn rate(&self, seconds: f64) -> f64 {
         let acknowledged = self.current_delays.count() + self.previous_delays.count();
         acknowledged as f64 / seconds.max(MIN_RATE_SECONDS)

@@ -1,10 +1,12 @@
-//! Keeps the *journal*, the recent history in memory that the web UI shows: a sample of the latest events, the activity log, the traffic of each
-//! destination, and the statistics of the last hour. The relay's parts write to it, and all of it has a bounded size.
+//! Keeps the *journal*, the recent history in memory that the web UI shows: a sample of the latest
+//! events, the activity log, the traffic of each destination, and the statistics of the last hour.
+//! The relay's parts write to it, and all of it has a bounded size.
 //!
-//! Events are sampled against a *quota*, which is refilled a little every second, and further whenever the UI polls.
-//! Once the quota is used up, sampling an event costs only one atomic load.
+//! Events are sampled against a *quota*, which is refilled a little every second, and further
+//! whenever the UI polls. Once the quota is used up, sampling an event costs only one atomic load.
 //!
-//! Sampled events and log entries share one sequence of *numbers*, so that the UI can ask for what is new.
+//! Sampled events and log entries share one sequence of *numbers*, so that the UI can ask for what
+//! is new.
 //!
 //! - `hour` keeps the last hour's statistics, as the points of the UI's charts.
 //! - `seen` keeps the sampled events and their quota.
@@ -33,7 +35,8 @@ const MAX_ACTIVITY_ENTRIES: usize = 200;
 /// The text of an activity entry is truncated to this length.
 const MAX_ENTRY_CHARS: usize = 500;
 
-/// How long after its last poll the web UI counts as open. Traffic statistics expire after the same time.
+/// How long after its last poll the web UI counts as open. Traffic statistics expire after the same
+/// time.
 const UI_TIMEOUT_SECONDS: f64 = 10.0;
 
 /// The severity of a message, which determines its colour.
@@ -62,7 +65,8 @@ pub struct ActivityEntry {
     pub brief: Option<String>,
 }
 
-/// The delivery statistics of one destination or a whole sink. They are kept only while the web UI is open.
+/// The delivery statistics of one destination or a whole sink. They are kept only while the web UI
+/// is open.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Traffic {
     pub sink: String,
@@ -91,7 +95,8 @@ pub struct PathTraffic {
     pub route: u16,
     /// The number of acknowledged events per second.
     pub rate: f64,
-    /// The number of events that are queued for the sink or in flight, which excludes held and parked events.
+    /// The number of events that are queued for the sink or in flight, which excludes held and
+    /// parked events.
     pub queued: u64,
 }
 
@@ -101,7 +106,8 @@ pub struct Journal(Arc<JournalState>);
 
 #[derive(Debug)]
 struct JournalState {
-    /// The next sequence number. It starts at the current time in µs, so that numbers keep rising across restarts.
+    /// The next sequence number. It starts at the current time in µs, so that numbers keep rising
+    /// across restarts.
     next_number: AtomicU64,
     /// When the web UI last polled.
     last_poll_micros: AtomicI64,
@@ -109,7 +115,8 @@ struct JournalState {
     keeps_payloads: AtomicBool,
     /// The sample of acknowledged events.
     delivered: EventSample,
-    /// The sample of undelivered events. It is separate, so that the many delivered events do not evict them.
+    /// The sample of undelivered events. It is separate, so that the many delivered events do not
+    /// evict them.
     undelivered: EventSample,
     activity: Mutex<VecDeque<ActivityEntry>>,
     /// The latest traffic statistics, with the time at which they were set.
@@ -142,7 +149,8 @@ impl Journal {
         self.0.keeps_payloads.store(are_allowed, Ordering::Relaxed);
     }
 
-    /// Adds an event to the sample if the quota allows it. `why` explains the outcome, and may be empty.
+    /// Adds an event to the sample if the quota allows it. `why` explains the outcome, and may be
+    /// empty.
     pub fn sample_event(
         &self,
         event: &OutboxEvent,
@@ -158,13 +166,14 @@ impl Journal {
         }
     }
 
-    /// Whether [`Self::sample_event`] would keep an event with this outcome, so that a caller can avoid costly arguments.
+    /// Whether [`Self::sample_event`] would keep an event with this outcome, so that a caller can
+    /// avoid costly arguments.
     pub fn would_sample(&self, outcome: SampledOutcome) -> bool {
         self.sample_for(outcome).has_quota()
     }
 
-    /// Returns the sample for this outcome. An event is undelivered if it was rejected, waits behind an earlier event of its
-    /// key, or was dropped by the configuration.
+    /// Returns the sample for this outcome. An event is undelivered if it was rejected, waits
+    /// behind an earlier event of its key, or was dropped by the configuration.
     fn sample_for(&self, outcome: SampledOutcome) -> &EventSample {
         match outcome {
             SampledOutcome::Acknowledged => &self.0.delivered,
@@ -208,7 +217,8 @@ impl Journal {
         self.0.next_number.load(Ordering::Relaxed) - 1
     }
 
-    /// Records that the web UI has polled, and refills the quota so that its next poll finds more events.
+    /// Records that the web UI has polled, and refills the quota so that its next poll finds more
+    /// events.
     pub fn on_ui_poll(&self) {
         self.0.last_poll_micros.store(Timestamp::now().as_micros(), Ordering::Relaxed);
         self.refill_quota(seen::QUOTA_PER_UI_POLL);
@@ -236,7 +246,8 @@ impl Journal {
         std::mem::take(&mut *self.0.latencies.lock())
     }
 
-    /// Adds a point to the last hour's statistics, and refills the quota. It is called about once a second.
+    /// Adds a point to the last hour's statistics, and refills the quota. It is called about once a
+    /// second.
     pub fn record_statistics(&self, point: HourPoint) {
         self.refill_quota(seen::QUOTA_PER_SECOND);
         self.0.hour.lock().push(point);

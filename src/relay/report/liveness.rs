@@ -1,5 +1,5 @@
-//! Provides the heartbeat that shows whether the relay's main loop is still running. The supervisor and the driver
-//! record heartbeats, and `/livez` checks them.
+//! Provides the heartbeat that shows whether the relay's main loop is still running. The supervisor
+//! and the driver record heartbeats, and `/livez` checks them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// it would only cause its unconfirmed events to be redelivered.
 #[derive(Clone, Debug)]
 pub struct Liveness {
-    /// When this heartbeat was created. Times are stored relative to it, so that they fit into an atomic integer.
+    /// When this heartbeat was created. Times are stored relative to it, so that they fit into an
+    /// atomic integer.
     origin: Instant,
     /// The time of the last heartbeat, in milliseconds since `origin`.
     last_beat_millis: Arc<AtomicU64>,
@@ -37,13 +38,15 @@ impl Liveness {
         }
     }
 
-    /// Records a heartbeat. The loop must call this at least every few seconds, even when it is idle.
+    /// Records a heartbeat. The loop must call this at least every few seconds, even when it is
+    /// idle.
     pub fn beat(&self) {
         self.last_beat_millis.store(self.now_millis(), Ordering::Relaxed);
     }
 
-    /// Records a heartbeat only if the loop count of the source's reader has changed since the last call. The reader is
-    /// a separate thread, which iterates ten times a second even while it waits, so an unchanged count means it is stuck.
+    /// Records a heartbeat only if the loop count of the source's reader has changed since the last
+    /// call. The reader is a separate thread, which iterates ten times a second even while it
+    /// waits, so an unchanged count means it is stuck.
     pub fn beat_if_reader_advanced(&self, reader_iterations: u64) {
         let previous = self.reader_iterations.swap(reader_iterations, Ordering::Relaxed);
         if previous != reader_iterations {
@@ -51,8 +54,9 @@ impl Liveness {
         }
     }
 
-    /// Awaits a future, and records heartbeats meanwhile. Use it only for long waits that have a bound of their own, such
-    /// as a backoff, or a server that reads much WAL before it answers.
+    /// Awaits a future, and records heartbeats meanwhile. Use it only for long waits that have a
+    /// bound of their own, such as a backoff, or a server that reads much WAL before it
+    /// answers.
     pub async fn beat_while<T>(&self, waiting: impl Future<Output = T>) -> T {
         let mut waiting = pin!(waiting);
         loop {

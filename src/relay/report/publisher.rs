@@ -1,7 +1,9 @@
-//! Publishes the relay's status on a watch channel, for the HTTP endpoint, the metrics and the alerts.
+//! Publishes the relay's status on a watch channel, for the HTTP endpoint, the metrics and the
+//! alerts.
 //!
-//! The supervisor and the driver make every change through [`Publisher::update`], which also records changes of state in
-//! the log and in the [journal](super::journal). Gauges are computed from the status only when they are read.
+//! The supervisor and the driver make every change through [`Publisher::update`], which also
+//! records changes of state in the log and in the [journal](super::journal). Gauges are computed
+//! from the status only when they are read.
 
 use tokio::sync::watch;
 use tracing::info;
@@ -19,8 +21,9 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// `slot` names PostgreSQL's replication slot. A Cassandra source has none, and is identified by `group` instead: the name
-    /// under which its instances share their progress, as in a Kafka consumer group.
+    /// `slot` names PostgreSQL's replication slot. A Cassandra source has none, and is identified
+    /// by `group` instead: the name under which its instances share their progress, as in a
+    /// Kafka consumer group.
     pub fn new(slot: Option<String>, group: Option<String>, journal: Journal) -> Self {
         let now = Timestamp::now();
         let status = RelayStatus {
@@ -41,7 +44,8 @@ impl Publisher {
         self.update(|status| status.set_state(state, Vec::new()));
     }
 
-    /// Applies `change` to the status, logs what has changed, and maintains `state_since` and `last_error`.
+    /// Applies `change` to the status, logs what has changed, and maintains `state_since` and
+    /// `last_error`.
     pub fn update(&self, change: impl FnOnce(&mut RelayStatus)) {
         self.status.send_modify(|status| {
             let old_state = status.state.clone();
@@ -62,7 +66,8 @@ impl Publisher {
             if name != old_state.name() {
                 status.state_since = Timestamp::now();
             }
-            // The reason changes with every attempt during an outage, so the journal gets only the first one.
+            // The reason changes with every attempt during an outage, so the journal gets only the
+            // first one.
             let stays_blocked = matches!(
                 (&old_state, &status.state),
                 (State::Blocked { .. }, State::Blocked { .. })
@@ -110,8 +115,8 @@ impl Publisher {
     }
 }
 
-/// Sets `last_error` to the newest failure of a sink or destination. Such a failure leaves the relay streaming, so no
-/// change of state records it.
+/// Sets `last_error` to the newest failure of a sink or destination. Such a failure leaves the
+/// relay streaming, so no change of state records it.
 fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
     if status.state != State::Streaming {
         return;
@@ -121,8 +126,8 @@ fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
     let newly_blocked =
         blocked.find(|destination| before.iter().all(|sink| !sink.blocked.contains(destination)));
     let newly_blocked = newly_blocked.map(|it| (Timestamp::now(), &it.reason));
-    // `obstacles` lists why events are held or parked: each entry is a destination, its reason for rejecting events, and
-    // the time of the first rejection.
+    // `obstacles` lists why events are held or parked: each entry is a destination, its reason for
+    // rejecting events, and the time of the first rejection.
     let failures = status.parked.obstacles.iter().filter(|it| it.code != PAUSED_CODE);
     let rejected = failures.map(|it| (it.since, &it.reason));
 

@@ -1,5 +1,5 @@
-//! Carries the part of a relay's status that a running session determines. The core computes a snapshot on each tick,
-//! and the driver copies it into the published [`RelayStatus`].
+//! Carries the part of a relay's status that a running session determines. The core computes a
+//! snapshot on each tick, and the driver copies it into the published [`RelayStatus`].
 
 use super::state::{
     BudgetStatus, HaltedEvent, OldestUnsettledEvent, ParkedStatus, PublicationGap, RelayStatus,
@@ -20,9 +20,11 @@ pub struct SessionSnapshot {
     pub received: Position,
     /// The number of unsettled events.
     pub window_events: u64,
-    /// The size of the buffers that the source read those events into, which stay in memory until the events are settled.
+    /// The size of the buffers that the source read those events into, which stay in memory until
+    /// the events are settled.
     pub window_bytes: u64,
-    /// Whether reading has stopped, because the window is full of events that can be neither sent nor parked.
+    /// Whether reading has stopped, because the window is full of events that can be neither sent
+    /// nor parked.
     pub window_full: bool,
     /// See [`RelayStatus::window_at_limit`].
     pub window_at_limit: bool,
@@ -33,8 +35,8 @@ pub struct SessionSnapshot {
     pub sinks: Vec<SinkStatus>,
     pub paused: Vec<PausedSink>,
     pub parked: ParkedStatus,
-    /// The limit on the slot's lag above which waiting events are parked to free the WAL, and whether that is happening. It
-    /// is `None` if there is no such limit.
+    /// The limit on the slot's lag above which waiting events are parked to free the WAL, and
+    /// whether that is happening. It is `None` if there is no such limit.
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest undeliverable events that halt the relay.
     pub halted_events: Vec<HaltedEvent>,

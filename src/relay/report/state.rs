@@ -7,7 +7,8 @@
 //! With the route setting `refused: halt`, a rejected
 //! event stays unsettled instead of being parked, and so holds back the confirmed position.
 //!
-//! - `budget` describes the effect of `wal_budget`, the slot lag above which waiting events are parked to free the WAL.
+//! - `budget` describes the effect of `wal_budget`, the slot lag above which waiting events are
+//!   parked to free the WAL.
 //! - `failure` identifies the failures, which several parts of the status can share.
 //! - `parked` describes the held and parked events and their [obstacles](ObstacleStatus).
 
@@ -35,12 +36,15 @@ pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
 pub enum State {
     /// The relay is connecting, for the first time or after a lost connection.
     Starting { reason: String },
-    /// The relay has passed its checks, but another instance holds the slot. `holder` describes that instance.
+    /// The relay has passed its checks, but another instance holds the slot. `holder` describes
+    /// that instance.
     Standby { holder: String },
-    /// Events flow, or would if there were any. Some may be parked, or wait behind one that was rejected.
+    /// Events flow, or would if there were any. Some may be parked, or wait behind one that was
+    /// rejected.
     Streaming,
-    /// The relay waits for something that can clear without an operator. For example, no broker accepts events, or a
-    /// `refused: halt` event holds back the confirmed position after a failure that is only transient.
+    /// The relay waits for something that can clear without an operator. For example, no broker
+    /// accepts events, or a `refused: halt` event holds back the confirmed position after a
+    /// failure that is only transient.
     Blocked { reason: String },
     /// An operator must act; nothing past the cause is confirmed.
     Halted {
@@ -133,8 +137,9 @@ pub struct RelayStatus {
     pub state_since: Timestamp,
     /// The slot's name. It is `None` without a slot, and until a temporary slot has been named.
     pub slot: Option<String>,
-    /// Cassandra's counterpart of `slot`: the name under which instances share their progress, as in a Kafka consumer group.
-    /// The active instance holds the group's *lease*, a lock that expires. It is `None` for PostgreSQL.
+    /// Cassandra's counterpart of `slot`: the name under which instances share their progress, as
+    /// in a Kafka consumer group. The active instance holds the group's *lease*, a lock that
+    /// expires. It is `None` for PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     /// The position last confirmed to the server.
@@ -145,8 +150,8 @@ pub struct RelayStatus {
     pub window_events: u64,
     /// The size of the buffers that the source read the unsettled events into.
     pub window_bytes: u64,
-    /// Whether the window is full of events that cannot be delivered, so that nothing is read until `blocked_by` is
-    /// settled. It is false if the window is full while events flow.
+    /// Whether the window is full of events that cannot be delivered, so that nothing is read
+    /// until `blocked_by` is settled. It is false if the window is full while events flow.
     pub window_full: bool,
     /// Whether the window has no room, for any reason. More events than the relay counts may then
     /// wait in the source.
@@ -161,19 +166,21 @@ pub struct RelayStatus {
     pub blocked_by: Option<OldestUnsettledEvent>,
     /// The sinks, in the order of the configuration.
     pub sinks: Vec<SinkStatus>,
-    /// The sinks that an operator has paused. A pause does not count as blocked in `sinks`. The events that wait for it appear in
-    /// `parked`, under obstacles with the code `paused`.
+    /// The sinks that an operator has paused. A pause does not count as blocked in `sinks`. The
+    /// events that wait for it appear in `parked`, under obstacles with the code `paused`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paused: Vec<PausedSink>,
     /// What could not be delivered, and why.
     pub parked: ParkedStatus,
-    /// Whether events are being parked to free the WAL. It is set only if the relay has a budget and streams from a slot.
+    /// Whether events are being parked to free the WAL. It is set only if the relay has a budget
+    /// and streams from a slot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out, if it does not cover every outbox table. A relay normally also confirms WAL in which the stream
-    /// has found no events. While this is set, it does not, because that WAL may have events that the publication has left out.
+    /// What the publication leaves out, if it does not cover every outbox table. A relay normally
+    /// also confirms WAL in which the stream has found no events. While this is set, it does
+    /// not, because that WAL may have events that the publication has left out.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -216,7 +223,8 @@ impl RelayStatus {
         self.window_events + self.parked.events
     }
 
-    /// Returns why the relay does not stream, or an empty string if it does. A standby names the active instance.
+    /// Returns why the relay does not stream, or an empty string if it does. A standby names the
+    /// active instance.
     pub fn reason(&self) -> String {
         match &self.state {
             State::Standby { holder } => format!("{} is held by {holder}", self.stream_name()),
@@ -255,7 +263,8 @@ impl RelayStatus {
         obstacles.filter(|it| !it.catching_up && !self.waits_for_stopped_sink(it))
     }
 
-    /// Whether `error` is still the reason of the state, of an obstacle or of a blocked destination.
+    /// Whether `error` is still the reason of the state, of an obstacle or of a blocked
+    /// destination.
     pub fn is_current_error(&self, error: &str) -> bool {
         let mut blocked = self.sinks.iter().flat_map(|sink| &sink.blocked);
         self.state.reason() == Some(error)
@@ -267,8 +276,8 @@ impl RelayStatus {
         !self.paused.is_empty() && self.sinks.iter().all(|sink| self.is_paused(&sink.name))
     }
 
-    /// Replaces the paused sinks while no session is running. Each keeps the `events` that the last session reported, except in a
-    /// standby, which has no events.
+    /// Replaces the paused sinks while no session is running. Each keeps the `events` that the last
+    /// session reported, except in a standby, which has no events.
     pub fn set_pauses_between_sessions(&mut self, mut pauses: Vec<PausedSink>) {
         for pause in &mut pauses {
             if !matches!(self.state, State::Standby { .. })
@@ -284,7 +293,8 @@ impl RelayStatus {
         self.sinks.iter().flat_map(|sink| &sink.recreated_topics)
     }
 
-    /// Returns a warning and its fix if Kafka topics were recently recreated or truncated, which removed delivered events.
+    /// Returns a warning and its fix if Kafka topics were recently recreated or truncated, which
+    /// removed delivered events.
     pub fn topic_loss(&self) -> Option<Advice> {
         let mut topics = self.recreated_topics();
         let subject = match (topics.next()?, topics.count()) {
@@ -299,7 +309,8 @@ impl RelayStatus {
         Some(Advice { cause, fix })
     }
 
-    /// Resets the fields that would be misleading after a session has ended, because only a running session updates them.
+    /// Resets the fields that would be misleading after a session has ended, because only a running
+    /// session updates them.
     pub fn clear_session(&mut self) {
         self.window_full = false;
         self.window_at_limit = false;
@@ -331,14 +342,15 @@ impl RelayStatus {
         if self.group.is_some() { "the lease" } else { "the slot" }
     }
 
-    /// Whether the sink reports itself or a destination as blocked, or has [`Self::blocking_obstacles`].
+    /// Whether the sink reports itself or a destination as blocked, or has
+    /// [`Self::blocking_obstacles`].
     pub fn is_blocked(&self, sink: &SinkStatus) -> bool {
         !sink.blocked.is_empty() || self.blocking_obstacles(sink).next().is_some()
     }
 
-    /// Returns the obstacles by which this sink blocks the relay: those whose `refused: halt` events hold back the confirmed
-    /// position. It returns none unless the relay's state is `Blocked`. If such events need an operator, the state is
-    /// `Halted` instead.
+    /// Returns the obstacles by which this sink blocks the relay: those whose `refused: halt`
+    /// events hold back the confirmed position. It returns none unless the relay's state is
+    /// `Blocked`. If such events need an operator, the state is `Halted` instead.
     pub fn blocking_obstacles(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
         let is_blocked = matches!(self.state, State::Blocked { .. });
         let name = &sink.name;

@@ -1,5 +1,5 @@
-//! Refreshes the schemas from their registries in the background while a relay runs. If a refresh fails, the relay keeps
-//! using the loaded versions, and its status shows the failure.
+//! Refreshes the schemas from their registries in the background while a relay runs. If a refresh
+//! fails, the relay keeps using the loaded versions, and its status shows the failure.
 
 use std::sync::Arc;
 
@@ -13,20 +13,21 @@ use crate::relay::report::state::StaleSchemas;
 use crate::schema::Subjects;
 
 impl<B> Relay<B> {
-    /// Starts the refresh task, unless no route can be affected by a change in a registry, such as a new version
-    /// or encryption rule. Dropping the result ends the task.
+    /// Starts the refresh task, unless no route can be affected by a change in a registry, such as
+    /// a new version or encryption rule. Dropping the result ends the task.
     pub(super) fn spawn_schema_refresh(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
         let publisher = self.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
-            // An event that does not fit the latest version of its schema, as of the relay's start, can be encoded with an older version.
-            // `fallbacks` counts how often that has happened since the previous report.
+            // An event that does not fit the latest version of its schema, as of the relay's start,
+            // can be encoded with an older version. `fallbacks` counts how often that
+            // has happened since the previous report.
             metrics.schema_fallbacks.inc_by(fallbacks);
 
-            // `failures` lists the registry subjects that could not be refreshed. The status shows their number, and the
-            // details of the first.
+            // `failures` lists the registry subjects that could not be refreshed. The status shows
+            // their number, and the details of the first.
             let stale = failures.first().map(|(subject, failure)| StaleSchemas {
                 subjects: failures.len() as u64,
                 subject: subject.clone(),

@@ -1,9 +1,11 @@
-//! Prepares a relay for its first session: checks the backend, loads the schemas and starts the sinks.
+//! Prepares a relay for its first session: checks the backend, loads the schemas and starts the
+//! sinks.
 //!
-//! On a reload, the service calls the public methods on the new relay, so that a faulty configuration is rejected while
-//! the old relay still runs.
+//! On a reload, the service calls the public methods on the new relay, so that a faulty
+//! configuration is rejected while the old relay still runs.
 //!
-//! The relay's `publisher` holds the status that operators see, and its `journal` the history that the web UI shows.
+//! The relay's `publisher` holds the status that operators see, and its `journal` the history that
+//! the web UI shows.
 
 use std::sync::Arc;
 
@@ -26,12 +28,13 @@ impl<B: Backend> Relay<B> {
     ///
     /// # Errors
     ///
-    /// Returns the first failure. A sink's failure is ignored if the `running` configuration has it too, because an
-    /// existing problem must not block an unrelated change.
+    /// Returns the first failure. A sink's failure is ignored if the `running` configuration has it
+    /// too, because an existing problem must not block an unrelated change.
     pub async fn check_reload(&mut self, running: &Config) -> Result<(), Failure> {
         self.backend.check_reload(&self.config).await?;
 
-        // A probe starts and stops each sink without sending anything. Each sink that fails yields a fault.
+        // A probe starts and stops each sink without sending anything. Each sink that fails yields
+        // a fault.
         let paused = self.pause_channel.paused_names(&self.config.sinks);
         let faults = start::probe_for_faults(&self.config, &paused).await?;
         if !faults.is_empty() {
@@ -53,7 +56,8 @@ impl<B: Backend> Relay<B> {
     /// unreachable sink takes time, during which the healthy sinks would get no events, and a
     /// standby could take the stream. Such a sink keeps connecting in the background.
     ///
-    /// A paused sink is also started now. It was not probed, so only this start can reveal settings that its client rejects.
+    /// A paused sink is also started now. It was not probed, so only this start can reveal settings
+    /// that its client rejects.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
         self.start_sinks(BrokerWait::FirstAttempt).await
     }
@@ -62,8 +66,9 @@ impl<B: Backend> Relay<B> {
         !self.pause_channel.paused_names(&self.config.sinks).is_empty()
     }
 
-    /// Takes over the last status of the relay that this one replaces, if that status shows a sink's outage. The outage would
-    /// otherwise seem to be over until this relay has detected it again.
+    /// Takes over the last status of the relay that this one replaces, if that status shows a
+    /// sink's outage. The outage would otherwise seem to be over until this relay has detected
+    /// it again.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
         // Without its pause, the outage of a paused sink would raise an alert.
@@ -83,13 +88,15 @@ impl<B: Backend> Relay<B> {
         }
     }
 
-    /// Loads the routes' schemas from their registries, unless `check_reload` has already done so. A second load could fail
-    /// after the previous relay has stopped, so a registry outage at that moment would interrupt delivery.
+    /// Loads the routes' schemas from their registries, unless `check_reload` has already done so.
+    /// A second load could fail after the previous relay has stopped, so a registry outage at
+    /// that moment would interrupt delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
             let loaded = Box::pin(registry::resolve_route_schemas(
                 &mut self.config.routes,
-                // Unlike a command, a relay need not load everything now, because it can load more subjects while it runs.
+                // Unlike a command, a relay need not load everything now, because it can load more
+                // subjects while it runs.
                 registry::LoadPurpose::Relay,
             ))
             .await?;
@@ -122,12 +129,14 @@ impl<B: Backend> Relay<B> {
         self.publisher.update(|status| status.set_pauses_between_sessions(pauses));
         self.load_schemas().await?;
 
-        // If its only sink cannot start, a relay keeps retrying without opening the stream. That leaves the stream to another instance,
-        // which may be able to reach the broker. But WAL accumulates meanwhile, so the relay starts without the broker, and parks events,
+        // If its only sink cannot start, a relay keeps retrying without opening the stream. That
+        // leaves the stream to another instance, which may be able to reach the broker. But
+        // WAL accumulates meanwhile, so the relay starts without the broker, and parks events,
         // once the WAL budget is exceeded. It also does so if the other instances share the outage,
         // so that it can replace them. After a reload, the sink has already been started.
         //
-        // `startup_failure` is set only for such a start, and holds the sink's failure from the previous attempt.
+        // `startup_failure` is set only for such a start, and holds the sink's failure from the
+        // previous attempt.
         let has_started_sinks = self.started_sinks.len() == self.config.sinks.len();
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
@@ -152,8 +161,9 @@ impl<B: Backend> Relay<B> {
             self.config.sinks.iter().zip(self.started_sinks.drain(..))
         {
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
-            // The following calls configure the sink that was just added: its OpenTelemetry spans, if they are enabled, and
-            // adaptive batching, if the settings of both the source and the sink allow events to be delayed for that.
+            // The following calls configure the sink that was just added: its OpenTelemetry spans,
+            // if they are enabled, and adaptive batching, if the settings of both the
+            // source and the sink allow events to be delayed for that.
             if let Some(queue) = &self.spans {
                 dispatch.record_spans(
                     queue.clone(),
@@ -174,19 +184,21 @@ impl<B: Backend> Relay<B> {
             // These are the IDs of the events to skip if they are undeliverable (`run --skip`).
             self.skip.clone(),
         );
-        // The core keeps this as the reason why the only sink is unavailable, until the sink reports its own state.
+        // The core keeps this as the reason why the only sink is unavailable, until the sink
+        // reports its own state.
         pipeline.startup_failure = if has_single_sink { startup_failure } else { None };
         Ok(pipeline)
     }
 
-    /// Starts the sinks that are not running yet, in the order of the configuration, and stops at the first failure.
-    /// `broker_wait` applies to the sinks that are not paused.
+    /// Starts the sinks that are not running yet, in the order of the configuration, and stops at
+    /// the first failure. `broker_wait` applies to the sinks that are not paused.
     async fn start_sinks(&mut self, broker_wait: BrokerWait) -> Result<(), Failure> {
         let paused = self.pause_channel.paused_names(&self.config.sinks);
         for (index, (name, _)) in
             self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
         {
-            // The sink puts its reports in this mailbox, which wakes the driver through `sink_reports`.
+            // The sink puts its reports in this mailbox, which wakes the driver through
+            // `sink_reports`.
             let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
             let metrics = self.metrics.sink(name).cloned();
             let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;

@@ -1,5 +1,5 @@
-//! Converts a column value from PostgreSQL's text format into a Kafka Connect value, and writes that as JSON or as text.
-//! The output matches that of Debezium with the corresponding converter.
+//! Converts a column value from PostgreSQL's text format into a Kafka Connect value, and writes
+//! that as JSON or as text. The output matches that of Debezium with the corresponding converter.
 
 use std::borrow::Cow;
 
@@ -23,16 +23,18 @@ pub(super) enum Datum<'a> {
     Unquoted(Cow<'a, str>),
     /// Binary data, which is a Base64 string in JSON.
     Bytes(Cow<'a, [u8]>),
-    /// A value of a Kafka Connect logical type, such as a decimal or a date, whose JSON differs from its text.
+    /// A value of a Kafka Connect logical type, such as a decimal or a date, whose JSON differs
+    /// from its text.
     Logical { json: String, text: String },
 }
 
 impl<'a> Datum<'a> {
-    /// Converts a value from PostgreSQL's text format. Returns `None` if the type `kind` cannot represent it, as with an
-    /// infinite `timestamp`.
+    /// Converts a value from PostgreSQL's text format. Returns `None` if the type `kind` cannot
+    /// represent it, as with an infinite `timestamp`.
     pub(super) fn parse(kind: &ConnectType, text: &'a str) -> Option<Self> {
-        // A float is finite if its text ends in a digit. `NaN` and `Infinity` fall through to the last arm, and become strings.
-        // That matches Debezium: Java spells them as PostgreSQL does, and its JSON library Jackson quotes them.
+        // A float is finite if its text ends in a digit. `NaN` and `Infinity` fall through to the
+        // last arm, and become strings. That matches Debezium: Java spells them as
+        // PostgreSQL does, and its JSON library Jackson quotes them.
         let is_finite = text.ends_with(|c: char| c.is_ascii_digit());
         Some(match kind {
             ConnectType::Boolean => {
@@ -55,8 +57,8 @@ impl<'a> Datum<'a> {
                 Self::Logical { json, text: text.to_owned() }
             }
             ConnectType::VariableDecimal => {
-                // This is a `numeric` without a declared scale, so each value carries its own: the number of its decimal places,
-                // without trailing zeros.
+                // This is a `numeric` without a declared scale, so each value carries its own: the
+                // number of its decimal places, without trailing zeros.
                 let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
                 let fraction = fraction.trim_end_matches('0');
                 let scale = i32::try_from(fraction.len()).ok()?;
@@ -64,8 +66,8 @@ impl<'a> Datum<'a> {
                     format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled_base64(text, scale)?);
                 Self::Logical { json, text: text.to_owned() }
             }
-            // A `timestamptz` ends in `+00`, because the relay's SQL sessions use UTC. Other text, such as `infinity`, is sent
-            // unchanged.
+            // A `timestamptz` ends in `+00`, because the relay's SQL sessions use UTC. Other text,
+            // such as `infinity`, is sent unchanged.
             ConnectType::ZonedTimestamp(fractional_digits) => match text.strip_suffix("+00") {
                 Some(time) => Self::Text(iso_8601(time, *fractional_digits).into()),
                 None => Self::Text(text.into()),
@@ -84,7 +86,8 @@ impl<'a> Datum<'a> {
                     TimeEncoding::ConnectLogical => {
                         Self::Logical { json: days, text: text.to_owned() }
                     }
-                    // Debezium's own date type is a number of days, whatever the precision of times.
+                    // Debezium's own date type is a number of days, whatever the precision of
+                    // times.
                     TimeEncoding::Millis | TimeEncoding::Micros => Self::Unquoted(days.into()),
                 }
             }
@@ -92,14 +95,15 @@ impl<'a> Datum<'a> {
         })
     }
 
-    /// Converts a timestamp or a time of day. `micros` counts from the Unix epoch or from midnight, and `text` is the same
-    /// value in PostgreSQL's format.
+    /// Converts a timestamp or a time of day. `micros` counts from the Unix epoch or from midnight,
+    /// and `text` is the same value in PostgreSQL's format.
     fn from_micros(micros: i64, unit: TimeEncoding, text: &str) -> Self {
         let millis = || micros.div_euclid(1000).to_string();
         match unit {
             TimeEncoding::Micros => Self::Unquoted(micros.to_string().into()),
             TimeEncoding::Millis => Self::Unquoted(millis().into()),
-            // Kafka Connect's own types have millisecond precision, so their text has three fractional digits.
+            // Kafka Connect's own types have millisecond precision, so their text has three
+            // fractional digits.
             TimeEncoding::ConnectLogical => {
                 Self::Logical { json: millis(), text: iso_8601(text, 3) }
             }
@@ -116,10 +120,12 @@ impl<'a> Datum<'a> {
         }
     }
 
-    /// Returns the output of SimpleHeaderConverter if `converter` is `Simple`, and otherwise that of StringConverter.
+    /// Returns the output of SimpleHeaderConverter if `converter` is `Simple`, and otherwise that
+    /// of StringConverter.
     ///
-    /// This deliberately differs from StringConverter where that prints only a Java object's identity, such as `[B@1b6d3586`
-    /// for a byte array. Such text is useless to a consumer, so this returns the actual value.
+    /// This deliberately differs from StringConverter where that prints only a Java object's
+    /// identity, such as `[B@1b6d3586` for a byte array. Such text is useless to a consumer, so
+    /// this returns the actual value.
     pub(super) fn into_text(self, converter: Converter) -> Cow<'a, [u8]> {
         let is_simple = converter == Converter::Simple;
         match self {
@@ -129,7 +135,8 @@ impl<'a> Datum<'a> {
             Self::Text(Cow::Owned(text)) | Self::Unquoted(Cow::Owned(text)) => {
                 text.into_bytes().into()
             }
-            // SimpleHeaderConverter writes a struct as JSON. The only struct is a decimal of variable scale.
+            // SimpleHeaderConverter writes a struct as JSON. The only struct is a decimal of
+            // variable scale.
             Self::Logical { json, .. } if is_simple && json.starts_with('{') => {
                 json.into_bytes().into()
             }
@@ -140,16 +147,16 @@ impl<'a> Datum<'a> {
     }
 }
 
-/// Converts `2026-01-02 03:04:05.6` into `2026-01-02T03:04:05.600Z`. The fraction is padded with zeros or truncated to
-/// exactly `digits` digits.
+/// Converts `2026-01-02 03:04:05.6` into `2026-01-02T03:04:05.600Z`. The fraction is padded with
+/// zeros or truncated to exactly `digits` digits.
 fn iso_8601(time: &str, digits: usize) -> String {
     let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
     let point = if digits > 0 { "." } else { "" };
     format!("{}{point}{fraction:0<digits$.digits$}Z", seconds.replace(' ', "T"))
 }
 
-/// Encodes a decimal as Kafka Connect does: `number` × 10^`scale` in big-endian two's complement, and then in Base64.
-/// Returns `None` if that product is not an integer.
+/// Encodes a decimal as Kafka Connect does: `number` × 10^`scale` in big-endian two's complement,
+/// and then in Base64. Returns `None` if that product is not an integer.
 fn unscaled_base64(number: &str, scale: i32) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: BigInt = format!("{whole}{fraction}").parse().ok()?;

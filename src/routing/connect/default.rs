@@ -1,14 +1,15 @@
-//! Derives a column's default value from its SQL default expression, as Debezium does. The value appears in the field's
-//! Kafka Connect schema, and is sent in place of NULL.
+//! Derives a column's default value from its SQL default expression, as Debezium does. The value
+//! appears in the field's Kafka Connect schema, and is sent in place of NULL.
 
 use super::types::ConnectType;
 
-/// Returns the value of a default expression in PostgreSQL's text format, or `None` if Debezium would report no default.
+/// Returns the value of a default expression in PostgreSQL's text format, or `None` if Debezium
+/// would report no default.
 ///
-/// Debezium does not evaluate the expression. For a function call such as `now()`, it takes the type's *zero value*, such as
-/// 0, the empty string or the Unix epoch. For any other expression, it takes the first quoted literal, or else the whole
-/// text. The result may thus be invalid for the type `kind`, as `(1 + 2)` is for an integer, and the caller must then
-/// discard it.
+/// Debezium does not evaluate the expression. For a function call such as `now()`, it takes the
+/// type's *zero value*, such as 0, the empty string or the Unix epoch. For any other expression, it
+/// takes the first quoted literal, or else the whole text. The result may thus be invalid for the
+/// type `kind`, as `(1 + 2)` is for an integer, and the caller must then discard it.
 pub(super) fn from_expression(expression: &str, kind: &ConnectType) -> Option<String> {
     // A binary column gets no default, whatever its expression.
     if expression.starts_with("NULL") || *kind == ConnectType::Bytes {
@@ -29,15 +30,16 @@ pub(super) fn from_expression(expression: &str, kind: &ConnectType) -> Option<St
         ConnectType::Enum(_) => None,
         _ if is_function_call(expression) => Some(zero_value(kind).to_owned()),
         ConnectType::Boolean => Some((text == "true").to_string()),
-        // The caller's validation treats a UUID as an arbitrary string, and would not discard a malformed one. Text that
-        // does not have the length of a UUID is therefore discarded here.
+        // The caller's validation treats a UUID as an arbitrary string, and would not discard a
+        // malformed one. Text that does not have the length of a UUID is therefore
+        // discarded here.
         ConnectType::Uuid if text.len() != zero_value(kind).len() => None,
         _ => Some(text.to_owned()),
     }
 }
 
-/// Returns whether `expression` begins with a function call, optionally after one opening parenthesis, or is an SQL
-/// keyword for the current date or time.
+/// Returns whether `expression` begins with a function call, optionally after one opening
+/// parenthesis, or is an SQL keyword for the current date or time.
 fn is_function_call(expression: &str) -> bool {
     const CURRENT_TIME_KEYWORDS: [&str; 5] =
         ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"];
@@ -48,7 +50,8 @@ fn is_function_call(expression: &str) -> bool {
             .is_some_and(|(name, _)| !name.is_empty() && name.chars().all(is_identifier_char))
 }
 
-/// Returns the placeholder that Debezium uses for a computed default of this type, in PostgreSQL's text format.
+/// Returns the placeholder that Debezium uses for a computed default of this type, in PostgreSQL's
+/// text format.
 fn zero_value(kind: &ConnectType) -> &'static str {
     match kind {
         ConnectType::String => "",
@@ -75,7 +78,8 @@ mod tests {
         for (expression, kind, expected) in [
             ("txid_current()", &number, Some("0")),
             ("(txid_current() + 1)", &number, Some("0")),
-            // These two do not begin with a function call, so their whole text is taken, which is not a valid integer.
+            // These two do not begin with a function call, so their whole text is taken, which is
+            // not a valid integer.
             ("((EXTRACT(epoch FROM now()) * (1000)::numeric))::bigint", &number, None),
             ("(1 + 2)", &number, None),
             ("7", &number, Some("7")),

@@ -34,13 +34,15 @@ pub(in crate::routing) struct ConverterInput(FieldTree);
 enum FieldTree {
     /// A single template with its Kafka Connect type.
     Field(Box<Field>),
-    /// An envelope or an object within it. It has the named members, and the template for its schema's name, if any.
+    /// An envelope or an object within it. It has the named members, and the template for its
+    /// schema's name, if any.
     Struct(Vec<(String, Self)>, Option<Template>),
 }
 
 impl Encoder {
-    /// Creates the encoder of a key or header from the template `text`. `converter` is the one that is configured for this part
-    /// of the message, and `config` has the options that all converters share, such as how decimals are encoded.
+    /// Creates the encoder of a key or header from the template `text`. `converter` is the one that
+    /// is configured for this part of the message, and `config` has the options that all
+    /// converters share, such as how decimals are encoded.
     pub(in crate::routing) fn bind(
         text: &TemplateText,
         converter: Option<Converter>,
@@ -54,8 +56,9 @@ impl Encoder {
         }
     }
 
-    /// Creates the encoder of a message value. Returns `None` if no converter is configured for values, or if the value is an
-    /// envelope and the converter does not write JSON. StringConverter has no usable format for an envelope.
+    /// Creates the encoder of a message value. Returns `None` if no converter is configured for
+    /// values, or if the value is an envelope and the converter does not write JSON.
+    /// StringConverter has no usable format for an envelope.
     pub(in crate::routing) fn bind_value(
         value: &JsonConfig,
         config: &ConvertersConfig,
@@ -71,14 +74,16 @@ impl Encoder {
         ))
     }
 
-    /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes unchanged instead of in
-    /// Base64. `is_enabled` comes from the setting `raw_bytes`, which imitates Debezium's `BinaryDataConverter`.
+    /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes
+    /// unchanged instead of in Base64. `is_enabled` comes from the setting `raw_bytes`, which
+    /// imitates Debezium's `BinaryDataConverter`.
     pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
         if let Self::Converted(converter, ConverterInput(FieldTree::Field(field))) = &mut self
             && is_enabled
             && field.is_bytes()
         {
-            // Unlike Java's StringConverter, `Converter::String` leaves binary data unchanged, so it serves as a pass-through.
+            // Unlike Java's StringConverter, `Converter::String` leaves binary data unchanged, so
+            // it serves as a pass-through.
             *converter = Converter::String;
         }
         self
@@ -141,7 +146,8 @@ impl FieldTree {
         }
     }
 
-    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without the enclosing braces.
+    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without
+    /// the enclosing braces.
     fn write(
         &self,
         row: &Row<'_>,

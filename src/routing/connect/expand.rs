@@ -1,7 +1,9 @@
-//! Implements Debezium's `table.expand.json.payload`, which sends a JSON payload as a Kafka Connect struct and not a string.
+//! Implements Debezium's `table.expand.json.payload`, which sends a JSON payload as a Kafka Connect
+//! struct and not a string.
 //!
-//! The payload is rewritten as JsonConverter would write it, and its schema is inferred along the way. An `Expansion` has
-//! the route's options: whether to keep the members that are null or empty arrays.
+//! The payload is rewritten as JsonConverter would write it, and its schema is inferred along the
+//! way. An `Expansion` has the route's options: whether to keep the members that are null or empty
+//! arrays.
 
 use indexmap::IndexMap;
 use serde_json::value::RawValue;
@@ -9,9 +11,11 @@ use serde_json::value::RawValue;
 use super::java::{reformat_double_losslessly, write_string};
 use crate::config::Expansion;
 
-/// Limits the nesting of a payload. That bounds the stack, and also the time, because each level parses its content again.
+/// Limits the nesting of a payload. That bounds the stack, and also the time, because each level
+/// parses its content again.
 const MAX_DEPTH: usize = 100;
-/// Limits the name of a struct's schema. Each name includes its parent's, so a schema could otherwise grow quadratically.
+/// Limits the name of a struct's schema. Each name includes its parent's, so a schema could
+/// otherwise grow quadratically.
 const MAX_SCHEMA_NAME_BYTES: usize = 1024;
 
 /// The inferred type of a JSON value.
@@ -28,8 +32,9 @@ pub(super) enum InferredType {
 
 /// Appends the JSON object `text` without whitespace, and returns its type.
 ///
-/// Returns `None` and appends nothing if the payload must be sent as a string. As in Debezium, that is the case if it is
-/// not an object or has an array of mixed types. It is also the case if it is nested too deeply.
+/// Returns `None` and appends nothing if the payload must be sent as a string. As in Debezium, that
+/// is the case if it is not an object or has an array of mixed types. It is also the case if it is
+/// nested too deeply.
 pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Option<InferredType> {
     if !text.starts_with('{') {
         return None;
@@ -43,7 +48,8 @@ pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Opti
     inferred
 }
 
-/// Appends any JSON value, and returns its type. If it cannot be expanded, returns `None`, and may leave partial output.
+/// Appends any JSON value, and returns its type. If it cannot be expanded, returns `None`, and may
+/// leave partial output.
 fn write_value(
     json: &str,
     expansion: Expansion,
@@ -73,7 +79,8 @@ fn write_value(
     })
 }
 
-/// Appends a JSON object, and returns its type. A member that `expansion` excludes is first written, and then removed.
+/// Appends a JSON object, and returns its type. A member that `expansion` excludes is first
+/// written, and then removed.
 fn write_object(
     json: &str,
     expansion: Expansion,
@@ -90,7 +97,8 @@ fn write_object(
         into.push(':');
         match write_value(member.get(), expansion, depth + 1, into)? {
             InferredType::Null if !expansion.keeps_nulls => into.truncate(member_start),
-            // The output ends in `:[]` exactly if the member that was just written is an empty array.
+            // The output ends in `:[]` exactly if the member that was just written is an empty
+            // array.
             InferredType::Array(_) if !expansion.keeps_empty_arrays && into.ends_with(":[]") => {
                 into.truncate(member_start);
             }
@@ -122,7 +130,8 @@ fn write_array(
     Some(InferredType::Array(Box::new(common_type)))
 }
 
-/// Appends a number, and returns its type. Unlike Debezium, this keeps digits that a `double` cannot hold.
+/// Appends a number, and returns its type. Unlike Debezium, this keeps digits that a `double`
+/// cannot hold.
 fn write_number(json: &str, into: &mut String) -> &'static str {
     let Ok(integer) = json.parse::<i64>() else {
         into.push_str(reformat_double_losslessly(json).as_deref().unwrap_or(json));
@@ -150,11 +159,12 @@ impl InferredType {
         Some(())
     }
 
-    /// Appends the type's schema, without the enclosing braces. `path` is the dotted path to the value, such as
-    /// `payload.address`, and becomes the name of a struct's schema.
+    /// Appends the type's schema, without the enclosing braces. `path` is the dotted path to the
+    /// value, such as `payload.address`, and becomes the name of a struct's schema.
     pub(super) fn write_schema(&self, path: &str, into: &mut String) {
         match self {
-            // A null reveals no type, but the schema needs one, so it is declared as optional bytes.
+            // A null reveals no type, but the schema needs one, so it is declared as optional
+            // bytes.
             Self::Null => into.push_str(r#""type":"bytes","optional":true"#),
             Self::Primitive(name) => into.extend([r#""type":""#, name, r#"","optional":true"#]),
             Self::Array(items) => {
@@ -187,7 +197,8 @@ impl InferredType {
 mod tests {
     use super::*;
 
-    /// Returns the expanded JSON, or `None` if `text` cannot be expanded. In that case, nothing may have been written.
+    /// Returns the expanded JSON, or `None` if `text` cannot be expanded. In that case, nothing may
+    /// have been written.
     fn expanded(text: &str, expansion: Expansion) -> Option<String> {
         let mut json = String::new();
         let inferred = write(text, expansion, &mut json);
@@ -203,7 +214,8 @@ mod tests {
 
     #[test]
     fn only_an_empty_array_is_dropped() {
-        // The default options drop a member that is an empty array. Only `e` is one; the others merely resemble it.
+        // The default options drop a member that is an empty array. Only `e` is one; the others
+        // merely resemble it.
         let text = r#"{"e": [ ], "nested": [[]], "nulls": [null], "text": ":[]"}"#;
         let kept = r#"{"nested":[[]],"nulls":[null],"text":":[]"}"#;
         assert_eq!(expanded(text, Expansion::default()).as_deref(), Some(kept));

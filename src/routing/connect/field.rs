@@ -1,5 +1,5 @@
-//! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value from each row. The
-//! encoder builds keys, values and headers from such fields.
+//! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value
+//! from each row. The encoder builds keys, values and headers from such fields.
 
 use std::borrow::Cow;
 
@@ -15,8 +15,9 @@ use crate::routing::template::Template;
 
 /// A template with its Kafka Connect type, for the rows of one shape.
 ///
-/// A template that is just one column has that column's type. A placeholder that ends with the filter `epoch_ms` or
-/// `epoch_us` is an optional `int64`. Any other template is an optional string.
+/// A template that is just one column has that column's type. A placeholder that ends with the
+/// filter `epoch_ms` or `epoch_us` is an optional `int64`. Any other template is an optional
+/// string.
 #[derive(Debug)]
 pub(super) struct Field {
     template: Template,
@@ -25,8 +26,8 @@ pub(super) struct Field {
     default: Option<String>,
     /// The field's schema in JSON, without the enclosing braces.
     schema: String,
-    /// Is set if a JSON object in this field is *expanded*: sent as a struct and not as a string. It has the options for
-    /// that, and the name of the struct's schema.
+    /// Is set if a JSON object in this field is *expanded*: sent as a struct and not as a string.
+    /// It has the options for that, and the name of the struct's schema.
     expansion: Option<(Expansion, String)>,
 }
 
@@ -47,7 +48,8 @@ impl Field {
         };
         let kind = ConnectType::for_column(type_oid, declaration, config.types);
 
-        // The default is extracted from its SQL expression without evaluating it, so it may be invalid for the type.
+        // The default is extracted from its SQL expression without evaluating it, so it may be
+        // invalid for the type.
         let default =
             declaration.default.as_ref().and_then(|it| default::from_expression(it, &kind));
         let default = default.filter(|text| Datum::parse(&kind, text).is_some());
@@ -61,10 +63,12 @@ impl Field {
         Self { template, kind, default, schema, expansion: None }
     }
 
-    /// Makes the field send a JSON object as a struct instead of a string, if the route asks for that by giving `expansion`.
+    /// Makes the field send a JSON object as a struct instead of a string, if the route asks for
+    /// that by giving `expansion`.
     ///
-    /// Only two kinds of field are expanded. For the payload column, the struct's schema has the column's configured name. For a
-    /// placeholder that ends with the filter `json`, the schema is named `payload`.
+    /// Only two kinds of field are expanded. For the payload column, the struct's schema has the
+    /// column's configured name. For a placeholder that ends with the filter `json`, the schema
+    /// is named `payload`.
     pub(super) fn with_expansion(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
         let payload_index = ValueSource::resolve(Role::Payload.name(), shape).column_index();
         let column_index = self.template.single_source().and_then(ValueSource::column_index);
@@ -90,8 +94,8 @@ impl Field {
         self.template.lacks_a_column()
     }
 
-    /// Calls `consume` with the field's typed value in `row`, or with `None` for a NULL that has no default. It takes a
-    /// callback because the value may borrow from a temporary buffer.
+    /// Calls `consume` with the field's typed value in `row`, or with `None` for a NULL that has no
+    /// default. It takes a callback because the value may borrow from a temporary buffer.
     pub(super) fn with_datum<T>(
         &self,
         row: &Row<'_>,
@@ -120,7 +124,8 @@ impl Field {
         Ok(consume(Some(datum)))
     }
 
-    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without the enclosing braces.
+    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without
+    /// the enclosing braces.
     pub(super) fn write(
         &self,
         row: &Row<'_>,
@@ -128,7 +133,8 @@ impl Field {
         schema: Option<&mut String>,
     ) -> Result<(), RoutingError> {
         self.with_datum(row, |datum| {
-            // An expanded value has a schema that is inferred from its JSON. If it cannot be expanded, it stays a string.
+            // An expanded value has a schema that is inferred from its JSON. If it cannot be
+            // expanded, it stays a string.
             if let Some(Datum::Text(text)) = &datum
                 && let Some((expansion, schema_name)) = &self.expansion
                 && let Some(inferred) = expand::write(text, *expansion, json)

@@ -1,10 +1,10 @@
-//! Formats strings and numbers as Java and its JSON library Jackson do, so that the relay's output matches that of Kafka
-//! Connect's converters byte for byte.
+//! Formats strings and numbers as Java and its JSON library Jackson do, so that the relay's output
+//! matches that of Kafka Connect's converters byte for byte.
 
 use std::fmt::{LowerExp, Write as _};
 
-/// Appends `text` as a JSON string. Like Jackson, it writes `\u` escapes with uppercase digits, and escapes the characters
-/// outside the Basic Multilingual Plane as surrogate pairs.
+/// Appends `text` as a JSON string. Like Jackson, it writes `\u` escapes with uppercase digits, and
+/// escapes the characters outside the Basic Multilingual Plane as surrogate pairs.
 pub(super) fn write_string(text: &str, into: &mut String) {
     into.push('"');
     for c in text.chars() {
@@ -27,8 +27,8 @@ pub(super) fn write_string(text: &str, into: &mut String) {
     into.push('"');
 }
 
-/// Formats a finite number like Java's `Double.toString` or `Float.toString`. A magnitude from 0.001 to below 10,000,000
-/// is written as a plain decimal, and any other in scientific notation.
+/// Formats a finite number like Java's `Double.toString` or `Float.toString`. A magnitude from
+/// 0.001 to below 10,000,000 is written as a plain decimal, and any other in scientific notation.
 pub(super) fn format_float(number: impl LowerExp + ToString) -> String {
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));

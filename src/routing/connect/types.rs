@@ -1,5 +1,5 @@
-//! Maps a PostgreSQL column to the Kafka Connect type that Debezium gives it, and writes that type's schema as
-//! JsonConverter does.
+//! Maps a PostgreSQL column to the Kafka Connect type that Debezium gives it, and writes that
+//! type's schema as JsonConverter does.
 
 use super::java::write_string;
 use crate::config::{Decimals, TimePrecision, TypeModes};
@@ -8,7 +8,8 @@ use crate::outbox::{Declaration, types};
 /// The type that Debezium gives a column in a Kafka Connect schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConnectType {
-    /// A string. Every PostgreSQL type without a mapping of its own is also sent as a string, in its text format.
+    /// A string. Every PostgreSQL type without a mapping of its own is also sent as a string, in
+    /// its text format.
     String,
     Uuid,
     Json,
@@ -33,8 +34,8 @@ pub(super) enum ConnectType {
     Time(TimeEncoding),
 }
 
-/// How a date or time is represented. `Millis` and `Micros` select Debezium's types, which are plain numbers. A date is
-/// a number of days with either of them.
+/// How a date or time is represented. `Millis` and `Micros` select Debezium's types, which are
+/// plain numbers. A date is a number of days with either of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TimeEncoding {
     Millis,
@@ -50,17 +51,20 @@ const DEFAULT_FRACTIONAL_DIGITS: u32 = 6;
 const VARIABLE_DECIMAL_FIELDS: &str = r#""fields":[{"type":"int32","optional":false,"field":"scale"},{"type":"bytes","optional":false,"field":"value"}],"#;
 
 impl ConnectType {
-    /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and `decimal.handling.mode`.
-    /// `declaration` has the column's type modifier and enum labels from the catalog.
+    /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and
+    /// `decimal.handling.mode`. `declaration` has the column's type modifier and enum labels
+    /// from the catalog.
     pub(super) fn for_column(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
-        // For a time or timestamp, the type modifier is the precision, as in `timestamp(3)`. Other types ignore this value.
+        // For a time or timestamp, the type modifier is the precision, as in `timestamp(3)`. Other
+        // types ignore this value.
         let fractional_digits = declaration.modifier.unwrap_or(DEFAULT_FRACTIONAL_DIGITS);
         let unit = match modes.time_precision {
             TimePrecision::Connect => TimeEncoding::ConnectLogical,
             TimePrecision::AdaptiveTimeMicroseconds if type_oid == types::TIME => {
                 TimeEncoding::Micros
             }
-            // Otherwise Debezium's adaptive modes use the coarsest unit that preserves the column's precision.
+            // Otherwise Debezium's adaptive modes use the coarsest unit that preserves the column's
+            // precision.
             _ if fractional_digits <= 3 => TimeEncoding::Millis,
             _ => TimeEncoding::Micros,
         };
@@ -84,8 +88,8 @@ impl ConnectType {
         }
     }
 
-    /// Returns the type of a `numeric` column. Its type modifier is `4 + (precision << 16 | scale)`, with a signed scale of
-    /// 11 bits (PostgreSQL's `numeric.c`).
+    /// Returns the type of a `numeric` column. Its type modifier is `4 + (precision << 16 |
+    /// scale)`, with a signed scale of 11 bits (PostgreSQL's `numeric.c`).
     fn numeric(modifier: Option<u32>, mode: Decimals) -> Self {
         match (mode, modifier.and_then(|it| it.checked_sub(4))) {
             (Decimals::Double, _) => Self::Double,
@@ -99,8 +103,8 @@ impl ConnectType {
         }
     }
 
-    /// Returns the type's schema in JSON, with the members in JsonConverter's order. The caller adds the member `default`
-    /// and the enclosing braces.
+    /// Returns the type's schema in JSON, with the members in JsonConverter's order. The caller
+    /// adds the member `default` and the enclosing braces.
     pub(super) fn schema(&self, is_optional: bool) -> String {
         let fields = if *self == Self::VariableDecimal { VARIABLE_DECIMAL_FIELDS } else { "" };
         let (base, name) = self.base_and_logical_names();

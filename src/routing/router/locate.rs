@@ -1,5 +1,5 @@
-//! Determines where an event is sent, without building its message value. Commands such as `verify` and `resend` use this
-//! to examine many rows without having to read their payloads.
+//! Determines where an event is sent, without building its message value. Commands such as `verify`
+//! and `resend` use this to examine many rows without having to read their payloads.
 
 use std::sync::Arc;
 
@@ -22,12 +22,14 @@ pub enum Located {
     Undeliverable,
 }
 
-/// The parts of a [`RoutedEvent`](crate::routing::RoutedEvent) that are needed to find its message in the broker.
+/// The parts of a [`RoutedEvent`](crate::routing::RoutedEvent) that are needed to find its message
+/// in the broker.
 #[derive(Debug)]
 pub struct MessageLocation {
     /// The row's ID as text.
     pub id: Bytes,
-    /// The bytes of the message's ID header. They can differ from `id` if a Kafka Connect converter encodes the headers.
+    /// The bytes of the message's ID header. They can differ from `id` if a Kafka Connect
+    /// converter encodes the headers.
     pub header_id: Bytes,
     pub route: RouteIndex,
     pub sink: SinkIndex,
@@ -41,15 +43,18 @@ pub struct MessageLocation {
 }
 
 impl Router {
-    /// Determines where the message of `event` belongs. The event needs values only for [`Router::location_columns`].
+    /// Determines where the message of `event` belongs. The event needs values only for
+    /// [`Router::location_columns`].
     pub fn locate(&mut self, event: &OutboxEvent, transaction: &Transaction) -> Located {
         self.try_locate(&Row::new(event, transaction)).unwrap_or(Located::Undeliverable)
     }
 
-    /// Returns only the event's sink and destination. Unlike [`Router::locate`], it does not encode the message key or the ID.
-    /// Returns `None` if the event is dropped, or if its destination cannot be determined.
+    /// Returns only the event's sink and destination. Unlike [`Router::locate`], it does not encode
+    /// the message key or the ID. Returns `None` if the event is dropped, or if its destination
+    /// cannot be determined.
     pub fn destination(&mut self, event: &OutboxEvent) -> Option<(SinkIndex, Destination)> {
-        // The caller has no transaction to give, so a placeholder such as `${@xid}` is rendered from zero values.
+        // The caller has no transaction to give, so a placeholder such as `${@xid}` is rendered
+        // from zero values.
         let transaction = Transaction::default();
         let row = Row::new(event, &transaction);
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
@@ -59,10 +64,12 @@ impl Router {
         Some((route.sink, destination))
     }
 
-    /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this shape. They need not belong
-    /// to a key: [`KeyPart`] serves here only as a column index with a JSON path, which is empty for a whole column.
+    /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this
+    /// shape. They need not belong to a key: [`KeyPart`] serves here only as a column index
+    /// with a JSON path, which is empty for a whole column.
     pub fn destination_inputs(&self, shape: &Shape) -> Vec<KeyPart> {
-        // Of all the column references in the table's routes, keep those that decide which route matches or name its destination.
+        // Of all the column references in the table's routes, keep those that decide which route
+        // matches or name its destination.
         let references = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         let relevant =
             references.filter(|(_name, _location, affects_destination)| *affects_destination);
@@ -86,8 +93,8 @@ impl Router {
         let mut key = target.key(row)?;
         // A route with an Avro schema for its keys sends them in Avro's encoding.
         if let Some(avro) = &route.schemas.key {
-            // The Avro encoder can also write the schema ID to the message's headers. It gets `None` for them, because only
-            // the key's bytes are needed here.
+            // The Avro encoder can also write the schema ID to the message's headers. It gets
+            // `None` for them, because only the key's bytes are needed here.
             avro.encode(&mut key, &destination, None)?;
         }
 
@@ -103,8 +110,9 @@ impl Router {
         }))
     }
 
-    /// Returns the columns that [`Router::locate`] reads from rows of this shape: those of the ID and the ordering key, and
-    /// those that the routes use to choose the destination, key and partition.
+    /// Returns the columns that [`Router::locate`] reads from rows of this shape: those of the ID
+    /// and the ordering key, and those that the routes use to choose the destination, key and
+    /// partition.
     pub fn location_columns(&self, shape: &Arc<Shape>) -> Vec<String> {
         let roles = [Role::Id, Role::AggregateType, Role::AggregateId].map(Role::name);
         let order_by = self.table_config(shape).into_iter().flat_map(|table| &table.order_by);

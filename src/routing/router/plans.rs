@@ -1,7 +1,8 @@
 //! Caches the router's plan for each shape.
 //!
-//! Binding is expensive with many routes, so tables with the same [`Layout`] share their bound routes. The cache is kept
-//! small by evicting the plans of shapes that nothing else refers to any more.
+//! Binding is expensive with many routes, so tables with the same [`Layout`] share their bound
+//! routes. The cache is kept small by evicting the plans of shapes that nothing else refers to any
+//! more.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::routing::route::Route;
 use crate::routing::routes::Routes;
 use crate::routing::row::table_name;
 
-/// The cache may grow to twice the number of plans in use, plus this many, before the next eviction.
+/// The cache may grow to twice the number of plans in use, plus this many, before the next
+/// eviction.
 const SPARE_PLANS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -41,7 +43,8 @@ pub(super) struct Plan<'a> {
 /// The cache entry from which a [`Plan`] is borrowed.
 #[derive(Debug)]
 struct TablePlan {
-    /// Keeps the shape alive, so that no other shape can reuse its address while that is a key of the cache.
+    /// Keeps the shape alive, so that no other shape can reuse its address while that is a key of
+    /// the cache.
     shape: Arc<Shape>,
     /// An index into `PlanCache::routes`.
     routes_index: usize,
@@ -55,10 +58,11 @@ struct Layout {
     columns: Vec<Column>,
     /// The configured names whose columns have been renamed or dropped.
     bound_names: Vec<(String, Binding)>,
-    /// The columns' catalog details, such as defaults. The list is left empty if no route needs them, so that tables that
-    /// differ only in those details still share their bound routes.
+    /// The columns' catalog details, such as defaults. The list is left empty if no route needs
+    /// them, so that tables that differ only in those details still share their bound routes.
     declarations: Vec<Declaration>,
-    /// Where the value of each of the five roles comes from, such as a column or a configured literal.
+    /// Where the value of each of the five roles comes from, such as a column or a configured
+    /// literal.
     roles: [RoleSource; 5],
     /// The routes that accept the table.
     routes: Vec<RouteIndex>,
@@ -100,11 +104,13 @@ impl PlanCache {
         Plan { routes, ordering: &table.ordering, defect_column: table.defect_column }
     }
 
-    /// Removes the plans of the shapes that only this cache still refers to, and sets the next threshold.
+    /// Removes the plans of the shapes that only this cache still refers to, and sets the next
+    /// threshold.
     fn evict(&mut self) {
         self.tables.retain(|_, plan| Arc::strong_count(&plan.shape) > 1);
         self.eviction_threshold = 2 * self.tables.len() + SPARE_PLANS;
-        // Plans refer to bound routes by index, so those cannot be removed singly. If there are too many, start over.
+        // Plans refer to bound routes by index, so those cannot be removed singly. If there are too
+        // many, start over.
         if self.routes.len() > self.eviction_threshold {
             *self = Self { eviction_threshold: self.eviction_threshold, ..Self::default() };
         }
@@ -112,7 +118,8 @@ impl PlanCache {
 }
 
 impl Layout {
-    /// Returns the layout of `shape`, and those of `routes` that accept its table, each with its index.
+    /// Returns the layout of `shape`, and those of `routes` that accept its table, each with its
+    /// index.
     fn for_shape<'r>(
         shape: &Shape,
         routes: &'r [RouteConfig],
@@ -140,7 +147,8 @@ mod tests {
     use super::*;
     use crate::config::{Config, TableConfig};
 
-    /// Returns the shape of the table `outbox_{table_number}`, with the columns `id`, `payload` and `extra_column`.
+    /// Returns the shape of the table `outbox_{table_number}`, with the columns `id`, `payload` and
+    /// `extra_column`.
     fn shape(table_number: usize, extra_column: &str) -> Arc<Shape> {
         let config =
             TableConfig { table: format!("outbox_{table_number}"), ..TableConfig::default() };
@@ -151,7 +159,8 @@ mod tests {
         ))
     }
 
-    /// Requests a plan for each of `shapes`, under a minimal configuration that has only the default route.
+    /// Requests a plan for each of `shapes`, under a minimal configuration that has only the
+    /// default route.
     fn plan_all(plans: &mut PlanCache, shapes: impl IntoIterator<Item = Arc<Shape>>) {
         let no_env = |_: &str| None;
         let config =
@@ -172,7 +181,8 @@ mod tests {
     #[test]
     fn plans_of_unused_shapes_are_evicted() {
         let mut plans = PlanCache::default();
-        // Each shape has a different layout, and is dropped after use. The bound is generous, but far below 1,000.
+        // Each shape has a different layout, and is dropped after use. The bound is generous, but
+        // far below 1,000.
         plan_all(&mut plans, (0..1000).map(|number| shape(0, &format!("extra_{number}"))));
         assert!(plans.tables.len() <= 3 * SPARE_PLANS && plans.routes.len() <= 3 * SPARE_PLANS);
     }

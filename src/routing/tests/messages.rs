@@ -18,7 +18,8 @@ type TypedValue<'a> = (u32, Option<&'a str>);
 /// A NULL in a text column. Tests also pass it for whichever of `payload` and `x` they do not use.
 const NULL_TEXT: TypedValue<'static> = (TEXT, None);
 
-/// Routes a row with these values in the columns `payload` and `x`. `route` has the YAML settings of the only route.
+/// Routes a row with these values in the columns `payload` and `x`. `route` has the YAML settings
+/// of the only route.
 fn route_row(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> Routed {
     let (payload_type, payload_value) = payload;
     let (x_type, x_value) = x;
@@ -60,7 +61,8 @@ fn a_column_keeps_its_type_in_json() {
         (FLOAT8, "1e+300", "1e+300"),
         (FLOAT8, "-Infinity", r#""-Infinity""#),
         (NUMERIC, "NaN", r#""NaN""#),
-        // JSON is copied without being parsed, so a duplicate name and the spelling of numbers are kept.
+        // JSON is copied without being parsed, so a duplicate name and the spelling of numbers are
+        // kept.
         (JSONB, r#"{"n": 1.10, "n": [null, 1E400]}"#, r#"{"n": 1.10, "n": [null, 1E400]}"#),
         // Binary data becomes Base64.
         (BYTEA, "\\x00ff41", r#""AP9B""#),
@@ -125,7 +127,8 @@ fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
         }
     }
 
-    // Without `empty_payload`, a blank payload is sent unchanged. The setting `key` is an arbitrary filler.
+    // Without `empty_payload`, a blank payload is sent unchanged. The setting `key` is an arbitrary
+    // filler.
     assert_eq!(message_value("key: k", (TEXT, Some(" ")), NULL_TEXT), " ");
 }
 
@@ -158,7 +161,8 @@ fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
         assert_eq!(micros(&column, (INT8, Some(number))), Some(1_796_029_500_000_000), "{unit}");
     }
 
-    // The commit time is also used for a row that was written before the timestamp column was added.
+    // The commit time is also used for a row that was written before the timestamp column was
+    // added.
     let old = routed_message("timestamp: {column: gone}", NULL_TEXT, NULL_TEXT);
     assert_eq!(old.timestamp_micros, Some(commit), "a row from before the column");
 }
@@ -167,7 +171,8 @@ fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
 fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     let check = |unit_setting: &str, type_oid| {
         let shape = shape(&[("id", TEXT), ("payload", TEXT), ("x", type_oid)]);
-        // The topic and key are constants, because their defaults need columns that this shape lacks.
+        // The topic and key are constants, because their defaults need columns that this shape
+        // lacks.
         let router = router(&format!(
             "routes: [{{topic: t, key: k, timestamp: {{column: x{unit_setting}}}}}]"
         ));
@@ -175,7 +180,8 @@ fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     };
     assert_eq!(check("", TIMESTAMPTZ), Ok(()));
     assert_eq!(check(", unit: ms", INT8), Ok(()));
-    // OIDs from 16,384 are user-defined. Such a type is accepted, because it may be a domain over a timestamp.
+    // OIDs from 16,384 are user-defined. Such a type is accepted, because it may be a domain over a
+    // timestamp.
     let user_defined_type = 20_000;
     assert_eq!(check("", user_defined_type), Ok(()), "perhaps a domain");
     // `pgoutbox.yaml:2:49` is the location of `x` in the configuration that `router` builds.
@@ -198,7 +204,8 @@ fn the_partition_column_must_be_null_or_a_valid_partition_number() {
 fn a_trace_context_is_passed_through_or_left_out() {
     let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let route = "headers: {traceparent: '${x|traceparent}'}";
-    // The filter `traceparent` extracts the W3C trace context, which is stored here as a line of Java properties.
+    // The filter `traceparent` extracts the W3C trace context, which is stored here as a line of
+    // Java properties.
     let stored = format!("traceparent={context}\n");
     let routed = routed_message(route, NULL_TEXT, (TEXT, Some(&stored)));
     assert_eq!(headers(&routed).last(), Some(&("traceparent", Some(context))));
@@ -208,8 +215,8 @@ fn a_trace_context_is_passed_through_or_left_out() {
     }
 }
 
-// The route settings for the two CloudEvents modes. Binary mode is the default. The extension `old` never appears in a
-// message, because its column does not exist.
+// The route settings for the two CloudEvents modes. Binary mode is the default. The extension `old`
+// never appears in a message, because its column does not exist.
 const BINARY_CLOUDEVENTS: &str =
     "cloudevents: {source: /shop, extensions: {tenant: '${x}', old: '${gone}'}}";
 const STRUCTURED_CLOUDEVENTS: &str =
@@ -284,7 +291,8 @@ fn an_empty_required_cloudevents_attribute_makes_the_event_undeliverable() {
 
 #[test]
 fn invalid_message_settings_are_configuration_errors() {
-    // Each error starts with a line and column. `parse_config` puts the routes on line 2 of a file named `pgoutbox.yaml`.
+    // Each error starts with a line and column. `parse_config` puts the routes on line 2 of a file
+    // named `pgoutbox.yaml`.
     for (route, expected) in [
         (
             "partition: '${p}'",

@@ -1,4 +1,5 @@
-//! Tests how filters, regular expressions and `headers_from` build destination names and headers, and routes that drop events.
+//! Tests how filters, regular expressions and `headers_from` build destination names and headers,
+//! and routes that drop events.
 //!
 //! The route setting `headers_from` names a column with a JSON object, whose members become
 //! headers.
@@ -25,8 +26,8 @@ routes:
     let Routed::Deliver(routed) = route(Some("2026-11-30 09:05:00.00025+00")) else { panic!() };
     assert_eq!(routed.destination.name(), "order.PUBLIC.OUTBOX");
     assert_eq!(as_utf8(routed.key.as_ref()), Some("O-7"));
-    // There is no `eventType` header, because this shape has no column for the event type. The numbers are the time above in
-    // milliseconds and in microseconds since 1970.
+    // There is no `eventType` header, because this shape has no column for the event type. The
+    // numbers are the time above in milliseconds and in microseconds since 1970.
     let expected = [
         ("id", Some("e1")),
         ("written", Some("1796029500000")),
@@ -56,8 +57,8 @@ fn a_regular_expression_rewrites_the_topic_name() {
             values[TENANT] = tenant;
         })
     };
-    // `from` is the text that the regular expression rewrites, by default the aggregate type. Text that does not match is
-    // used unchanged.
+    // `from` is the text that the regular expression rewrites, by default the aggregate type. Text
+    // that does not match is used unchanged.
     let mut router = router(
         r#"
 routes:
@@ -86,7 +87,8 @@ routes:
 
 #[test]
 fn a_regular_expression_rewrites_the_exchange_and_routing_key() {
-    // The event type is split at its dot. Capture group 1 is the exchange, and group 2 the routing key.
+    // The event type is split at its dot. Capture group 1 is the exchange, and group 2 the routing
+    // key.
     let name_from_group =
         |group| format!("{{from: '${{event_type}}', regex: '(.*)[.](.*)', replace: ${group}}}");
     let route = format!("exchange: {}, routing_key: {}", name_from_group(1), name_from_group(2));
@@ -113,7 +115,8 @@ fn headers_from_adds_a_header_for_each_json_member() {
     let json = r#" {"trace": "a\"b", "n": 12345678901234567890.10, "gone": null, "list": [1, {}],
         "yes": true, "source": "mine", "id": 7} "#;
     let Routed::Deliver(routed) = route(Some(json)) else { panic!() };
-    // The members follow the route's headers, sorted by name. `source` and `id` are ignored, because the route sets them.
+    // The members follow the route's headers, sorted by name. `source` and `id` are ignored,
+    // because the route sets them.
     let expected = [
         ("id", Some("e1")),
         ("eventType", Some("created")),
@@ -132,7 +135,8 @@ fn headers_from_adds_a_header_for_each_json_member() {
         assert_eq!(headers(&routed).len(), 3);
     }
 
-    // The column must be an object with valid Unicode, no zero byte in a name, and at most 256 headers in all.
+    // The column must be an object with valid Unicode, no zero byte in a name, and at most 256
+    // headers in all.
     let too_many: Vec<String> = (0..300).map(|number| format!("\"{number}\": 1")).collect();
     let too_many = format!("{{{}}}", too_many.join(", "));
     for wrong in ["", "x", "[]", "7", r#"{"a": "\ud800"}"#, r#"{"a\u0000": 1}"#, &too_many] {

@@ -1,12 +1,12 @@
 //! Tests that the router's index of routes never changes which route matches.
 //!
-//! If many conditions test one column, the router caches the candidate routes for each value of that column. A router with
-//! a single route has no index, and so serves as the reference.
+//! If many conditions test one column, the router caches the candidate routes for each value of
+//! that column. A router with a single route has no index, and so serves as the reference.
 
 use super::*;
 
-/// Generates the YAML of a condition on the column `name`: a list of values, or a regular expression. Both often accept
-/// what `column_value` generates.
+/// Generates the YAML of a condition on the column `name`: a list of values, or a regular
+/// expression. Both often accept what `column_value` generates.
 fn condition(name: &'static str) -> impl Strategy<Value = String> {
     let texts = proptest::sample::subsequence(vec!["a", "b", "c", "''"], 1..3);
     let texts = texts.prop_map(|texts| format!("[{}]", texts.join(", ")));
@@ -15,11 +15,12 @@ fn condition(name: &'static str) -> impl Strategy<Value = String> {
     prop_oneof![2 => texts, 1 => regex].prop_map(move |accepts| format!("{name}: {accepts}"))
 }
 
-/// Generates the YAML of a route's `match`, with conditions on one or two columns. The test rows lack the column `region`.
+/// Generates the YAML of a route's `match`, with conditions on one or two columns. The test rows
+/// lack the column `region`.
 fn match_setting() -> impl Strategy<Value = String> {
     let columns = (condition("event_type"), condition("tenant"), condition("region"));
-    // These are indexes into `columns`. `event_type` is listed most often, so that it tends to get enough conditions for the
-    // router to index it.
+    // These are indexes into `columns`. `event_type` is listed most often, so that it tends to get
+    // enough conditions for the router to index it.
     let chosen_columns = proptest::sample::subsequence(vec![0, 0, 0, 0, 1, 1, 2], 1..3);
     (columns, chosen_columns).prop_map(|((event_type, tenant, region), mut chosen)| {
         chosen.dedup();
@@ -29,8 +30,9 @@ fn match_setting() -> impl Strategy<Value = String> {
     })
 }
 
-/// Generates a column's value, which is usually text, and sometimes NULL or unreadable. `Unchanged` is a TOAST value that the
-/// server did not send. `Omitted` is a value that was discarded for its size, which is arbitrary here.
+/// Generates a column's value, which is usually text, and sometimes NULL or unreadable. `Unchanged`
+/// is a TOAST value that the server did not send. `Omitted` is a value that was discarded for its
+/// size, which is arbitrary here.
 fn column_value() -> impl Strategy<Value = Value<'static>> {
     let texts = [&b"a"[..], b"b", b"c", b"", b"bb", b"other", b"\xff"].map(Value::Text);
     let others = [Value::Null, Value::Unchanged, Value::Omitted(7)];
@@ -73,7 +75,8 @@ proptest! {
     }
 }
 
-/// Sets the route index in `routed`. A router with a single route reports 0, where the combined router reports `index`.
+/// Sets the route index in `routed`. A router with a single route reports 0, where the combined
+/// router reports `index`.
 fn with_route_index(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,

@@ -1,5 +1,5 @@
-//! Tests what the router provides for events that are not delivered: their rejection policy, their dead letter, and the
-//! details that are needed to hold or park them.
+//! Tests what the router provides for events that are not delivered: their rejection policy, their
+//! dead letter, and the details that are needed to hold or park them.
 
 use super::*;
 use crate::config::RejectionPolicy;
@@ -7,11 +7,11 @@ use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
 use crate::routing::DeadLetterCause;
 
-/// One route for each rejection policy: halt, drop, park (the default) and dead letter. The setting `refused` says what
-/// happens to an event that the broker rejects.
+/// One route for each rejection policy: halt, drop, park (the default) and dead letter. The setting
+/// `refused` says what happens to an event that the broker rejects.
 ///
-/// The last route matches the unchanged sample row. It sets `pgoutbox-code` to show that a dead letter's own header of that
-/// name replaces it.
+/// The last route matches the unchanged sample row. It sets `pgoutbox-code` to show that a dead
+/// letter's own header of that name replaces it.
 const ROUTES: &str = "
 routes:
   - match: {event_type: halts}
@@ -55,7 +55,8 @@ fn on_unmatched_sets_the_policy_for_events_without_a_route() {
 
 #[test]
 fn an_undeliverable_event_keeps_its_route_destination_and_ordering_key() {
-    // The route reads its partition number from `tenant`. The value `t1` is not a number, which makes the event poison.
+    // The route reads its partition number from `tenant`. The value `t1` is not a number, which
+    // makes the event poison.
     let mut router = router("routes: [{topic: '${event_type}', partition: tenant}]");
     let row = order_event(|_| {});
     let poison = expect_poison(&mut router, row.clone());
@@ -98,8 +99,9 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
         ]
     );
 
-    // A dead letter has no ordering key, so no later event waits for it. If it is rejected too, it is not sent anywhere else:
-    // the policy `DeadLetter(None)` keeps it in the table of parked events.
+    // A dead letter has no ordering key, so no later event waits for it. If it is rejected too, it
+    // is not sent anywhere else: the policy `DeadLetter(None)` keeps it in the table of parked
+    // events.
     assert_eq!(dead.ordering_key, None, "its key goes on without it");
     assert!(matches!(router.rejection_policy(Some(dead.route)), RejectionPolicy::DeadLetter(None)));
     assert!(
@@ -142,7 +144,8 @@ fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
 
 #[test]
 fn hashing_the_key_parts_gives_the_routed_ordering_key() {
-    // `expected` lists the values that form the row's ordering key, or is `None` if the row has no key.
+    // `expected` lists the values that form the row's ordering key, or is `None` if the row has no
+    // key.
     let check = |router: &mut Router, row: OutboxEvent, expected: Option<&[Option<&str>]>| {
         let parts = router.key_parts(&row, &transaction());
         let texts: Option<Vec<_>> =
@@ -152,7 +155,8 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
         assert_eq!(expect_routed(router, row).ordering_key, hash);
     };
 
-    // By default, the key is the aggregate type and ID. The type may be NULL, but without an ID there is no key.
+    // By default, the key is the aggregate type and ID. The type may be NULL, but without an ID
+    // there is no key.
     let mut by_aggregate = router("routes: [{topic: a}]");
     check(&mut by_aggregate, order_event(|_| {}), Some(&[Some("order"), Some("o-7")]));
     check(
@@ -175,7 +179,8 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
     );
 }
 
-/// An event from `pg_logical_emit_message` has its aggregate and payload in a JSON object. This message's content is not JSON.
+/// An event from `pg_logical_emit_message` has its aggregate and payload in a JSON object. This
+/// message's content is not JSON.
 #[test]
 fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     let text = "source: {postgres: {url: x, messages: [{prefix: shop}]}}";
@@ -193,7 +198,8 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
         .decode(&message, &transaction());
     let mut router = Router::new(&config);
     let row = row.unwrap();
-    // The message could belong to any ordering key among the messages with its prefix, which an empty list expresses.
+    // The message could belong to any ordering key among the messages with its prefix, which an
+    // empty list expresses.
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = expect_poison(&mut router, row);
     assert_eq!(

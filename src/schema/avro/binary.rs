@@ -1,9 +1,11 @@
 //! Writes and reads the variable-length integers and byte strings of Avro's binary encoding.
 //!
-//! An integer is first zigzag-encoded, which maps 0, -1, 1, -2, … to 0, 1, 2, 3, …. It is then written seven bits at a
-//! time, lowest first, and the high bit of each byte says that another byte follows.
+//! An integer is first zigzag-encoded, which maps 0, -1, 1, -2, … to 0, 1, 2, 3, …. It is then
+//! written seven bits at a time, lowest first, and the high bit of each byte says that another byte
+//! follows.
 //!
-//! The `read_*` functions advance `data` past the value, and return `None` if it is truncated or invalid.
+//! The `read_*` functions advance `data` past the value, and return `None` if it is truncated or
+//! invalid.
 
 pub(super) fn write_long(number: i64, out: &mut Vec<u8>) {
     let zigzag = (number << 1) ^ (number >> 63);
@@ -25,8 +27,8 @@ pub(super) fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes a `fixed` if `fixed_size` is set, and otherwise `bytes` with a length prefix. Returns `None` if the length
-/// differs from `fixed_size`.
+/// Writes a `fixed` if `fixed_size` is set, and otherwise `bytes` with a length prefix. Returns
+/// `None` if the length differs from `fixed_size`.
 pub(super) fn write_bytes_or_fixed(
     bytes: &[u8],
     fixed_size: Option<usize>,
@@ -46,7 +48,8 @@ pub(super) fn read_long(data: &mut &[u8]) -> Option<i64> {
         let byte = *data.split_off_first()?;
         zigzag |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            // Undo the zigzag encoding: the lowest bit is the sign, and a negative number has its other bits inverted.
+            // Undo the zigzag encoding: the lowest bit is the sign, and a negative number has its
+            // other bits inverted.
             return Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
         }
     }

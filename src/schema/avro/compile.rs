@@ -1,10 +1,12 @@
 //! Compiles the JSON text of an Avro schema into a list of types that refer to each other by index.
 //!
 //! The input consists of JSON *documents*: the *root* schema, and the schemas that it references.
-//! A first pass collects the named types of all documents. A second pass converts the types that the root uses.
+//! A first pass collects the named types of all documents. A second pass converts the types that
+//! the root uses.
 //!
-//! The compiler accepts what registries accept, which is more than the specification allows: any name, comments,
-//! invalid defaults, and named types in any order. An invalid logical type is ignored, as the specification requires.
+//! The compiler accepts what registries accept, which is more than the specification allows: any
+//! name, comments, invalid defaults, and named types in any order. An invalid logical type is
+//! ignored, as the specification requires.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
@@ -26,7 +28,8 @@ const UUID_BYTES: usize = 16;
 pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
     let documents = texts.parse_all(without_comments)?;
     let mut compiler = Compiler::default();
-    // The first document is the root schema. It is visited last, so that its definitions override the others.
+    // The first document is the root schema. It is visited last, so that its definitions override
+    // the others.
     for (_, document) in documents.iter().skip(1).chain(documents.first()) {
         compiler.collect_named_types(document, NO_NAMESPACE);
     }
@@ -37,8 +40,8 @@ pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
 
     let mut types = Vec::new();
     let mut names = Vec::new();
-    // `reachable` serves as a work queue: its first `types.len()` entries are converted, and converting the next one appends
-    // the types that it contains.
+    // `reachable` serves as a work queue: its first `types.len()` entries are converted, and
+    // converting the next one appends the types that it contains.
     while let Some(next) = compiler.reachable.get(types.len()).cloned() {
         types.push(compiler.convert(&next)?);
         names.push(next.names());
@@ -52,7 +55,8 @@ struct Definition<'a> {
     /// Avro's name for the kind of type, such as `long`, `record` or `union`.
     kind: &'a str,
     json: &'a Value,
-    /// The object from which to read `logicalType` and its parameters. It is `json` or an object that wraps it.
+    /// The object from which to read `logicalType` and its parameters. It is `json` or an object
+    /// that wraps it.
     logical_type_json: &'a Value,
     /// The full name of a record, enum or fixed. It is empty for other types.
     name: String,
@@ -66,7 +70,8 @@ struct Compiler<'a> {
     definitions: HashMap<String, Definition<'a>>,
     /// The index of each named type in `reachable`, by full name.
     indexes: HashMap<String, TypeIndex>,
-    /// The types that the root uses, in breadth-first order. A type's position is its [`TypeIndex`].
+    /// The types that the root uses, in breadth-first order. A type's position is its
+    /// [`TypeIndex`].
     reachable: Vec<Definition<'a>>,
 }
 
@@ -88,8 +93,8 @@ impl<'a> Definition<'a> {
         }
     }
 
-    /// Returns the name that selects this type in a union in Avro's JSON encoding: the full name of a named type, and
-    /// otherwise the name of the underlying type.
+    /// Returns the name that selects this type in a union in Avro's JSON encoding: the full name of
+    /// a named type, and otherwise the name of the underlying type.
     fn branch_name(&self) -> String {
         if self.name.is_empty() { self.kind.to_owned() } else { self.name.clone() }
     }
@@ -115,7 +120,8 @@ impl<'a> Definition<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    /// Adds the named types within `json` to `definitions`. An alias never replaces an existing entry.
+    /// Adds the named types within `json` to `definitions`. An alias never replaces an existing
+    /// entry.
     fn collect_named_types(&mut self, json: &'a Value, namespace: &str) {
         let definition =
             Definition::new(string_attribute(json, "type").unwrap_or_default(), json, namespace);
@@ -138,12 +144,13 @@ impl<'a> Compiler<'a> {
 
     /// Returns the definition of the type that `json` denotes, either inline or by name.
     fn resolve(&self, json: &'a Value, namespace: &str) -> Result<Definition<'a>, String> {
-        // A type is written either by itself, as in `"long"`, or inside an object, as in `{"type": "long"}`.
+        // A type is written either by itself, as in `"long"`, or inside an object, as in `{"type":
+        // "long"}`.
         let inner = json.get("type").unwrap_or(json);
         let kind = match inner {
             Value::Array(_) => return Ok(Definition::new("union", inner, namespace)),
-            // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to the inner type, unless the inner type is
-            // named or has its own logical type.
+            // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to the inner
+            // type, unless the inner type is named or has its own logical type.
             Value::Object(_) if json.get("type").is_some() => {
                 let mut found = self.resolve(inner, namespace)?;
                 if found.logical_type_json.get("logicalType").is_none() && found.name.is_empty() {
@@ -161,8 +168,9 @@ impl<'a> Compiler<'a> {
             return Ok(definition);
         }
 
-        // What remains is a named type, which the first pass has collected. Either `json` is its definition, or `kind` refers to it
-        // by name. Such a name is looked up in the current namespace first, and then without a namespace.
+        // What remains is a named type, which the first pass has collected. Either `json` is its
+        // definition, or `kind` refers to it by name. Such a name is looked up in the
+        // current namespace first, and then without a namespace.
         let name =
             if definition.name.is_empty() { full_name(kind, namespace) } else { definition.name };
         let found = self.definitions.get(&name).or_else(|| self.definitions.get(kind));
@@ -172,7 +180,8 @@ impl<'a> Compiler<'a> {
         })
     }
 
-    /// Returns the type's index, and appends the type to `reachable` unless it is a named type that is already there.
+    /// Returns the type's index, and appends the type to `reachable` unless it is a named type that
+    /// is already there.
     fn assign_index(&mut self, definition: Definition<'a>) -> TypeIndex {
         let next = TypeIndex(self.reachable.len());
         if !definition.name.is_empty() {
@@ -245,7 +254,8 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// Compiles a primitive type or a `fixed`, with its logical type. `size` is set only for a `fixed`, in bytes.
+/// Compiles a primitive type or a `fixed`, with its logical type. `size` is set only for a `fixed`,
+/// in bytes.
 fn compile_scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, String> {
     use Temporal::{Date, LocalTimestamp, Time, Timestamp};
     let json = definition.logical_type_json;
@@ -258,7 +268,8 @@ fn compile_scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Sc
     let logical_type = string_attribute(json, "logicalType").unwrap_or_default();
     Ok(match (definition.kind, logical_type, precision_and_scale) {
         ("bytes" | "fixed", "decimal", Some((precision, scale))) => {
-            // The limit on digits also applies to the bytes of a `fixed`, since no decimal needs more bytes than it has digits.
+            // The limit on digits also applies to the bytes of a `fixed`, since no decimal needs
+            // more bytes than it has digits.
             if precision.max(size.unwrap_or(0)) > MAX_PRECISION {
                 return Err(format!("a decimal has more than {MAX_PRECISION} digits"));
             }
@@ -295,7 +306,8 @@ fn is_named(kind: &str) -> bool {
     matches!(kind, "record" | "enum" | "fixed")
 }
 
-/// Qualifies `name` with `namespace`, unless it contains a dot. A leading dot means that it has no namespace.
+/// Qualifies `name` with `namespace`, unless it contains a dot. A leading dot means that it has no
+/// namespace.
 fn full_name(name: &str, namespace: &str) -> String {
     match name.contains('.') || namespace.is_empty() {
         true => name.strip_prefix('.').unwrap_or(name).to_owned(),
@@ -325,10 +337,11 @@ fn require_distinct<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), S
     Ok(())
 }
 
-/// Replaces comments with spaces. Newlines are kept, so that JSON errors have the right line number.
+/// Replaces comments with spaces. Newlines are kept, so that JSON errors have the right line
+/// number.
 fn without_comments(text: &str) -> String {
-    // This matches a JSON string (group 1), a line comment or a block comment. Strings are matched so that comment
-    // markers inside them are left alone.
+    // This matches a JSON string (group 1), a line comment or a block comment. Strings are matched
+    // so that comment markers inside them are left alone.
     static TOKENS: LazyLock<Result<regex::Regex, regex::Error>> =
         LazyLock::new(|| regex::Regex::new(r#"(?s)("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/"#));
     let replace = |token: &regex::Captures<'_>| match token.get(1) {

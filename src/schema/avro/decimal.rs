@@ -1,15 +1,16 @@
 //! Converts between decimal text and Avro's `decimal`, without ever rounding.
 //!
-//! Avro stores the *unscaled value*, which is the number × 10^scale, as a big-endian two's complement integer.
+//! Avro stores the *unscaled value*, which is the number × 10^scale, as a big-endian two's
+//! complement integer.
 
 use num_bigint::{BigInt, Sign};
 
-/// The most digits in a decimal, which bounds the work for one number. PostgreSQL has the same limit for a declared
-/// `numeric`.
+/// The most digits in a decimal, which bounds the work for one number. PostgreSQL has the same
+/// limit for a declared `numeric`.
 pub(super) const MAX_PRECISION: usize = 1000;
 
-/// Parses a number such as `-1.5e3`, and returns it multiplied by 10^`scale`. Returns `None` unless the result is an
-/// integer of at most `precision` digits.
+/// Parses a number such as `-1.5e3`, and returns it multiplied by 10^`scale`. Returns `None` unless
+/// the result is an integer of at most `precision` digits.
 pub(super) fn parse_unscaled(text: &str, precision: usize, scale: usize) -> Option<BigInt> {
     let (sign, text) = match text.strip_prefix('-') {
         Some(magnitude) => (Sign::Minus, magnitude),
@@ -21,7 +22,8 @@ pub(super) fn parse_unscaled(text: &str, precision: usize, scale: usize) -> Opti
         return None;
     }
 
-    // The result is `digits` × 10^`shift`, where `digits` omits the decimal point and leading zeros.
+    // The result is `digits` × 10^`shift`, where `digits` omits the decimal point and leading
+    // zeros.
     let exponent = i64::from(exponent.parse::<i32>().ok()?);
     let shift = exponent + i64::try_from(scale).ok()? - i64::try_from(fraction.len()).ok()?;
     let mut digits: Vec<u8> = whole
@@ -34,7 +36,8 @@ pub(super) fn parse_unscaled(text: &str, precision: usize, scale: usize) -> Opti
         return Some(BigInt::ZERO);
     }
 
-    // A positive shift appends zeros. A negative one removes trailing digits, which must all be zero.
+    // A positive shift appends zeros. A negative one removes trailing digits, which must all be
+    // zero.
     let length = usize::try_from(i64::try_from(digits.len()).ok()? + shift).ok()?;
     if length > precision || digits.iter().skip(length).any(|digit| *digit != 0) {
         return None;
@@ -43,7 +46,8 @@ pub(super) fn parse_unscaled(text: &str, precision: usize, scale: usize) -> Opti
     BigInt::from_radix_be(sign, &digits, 10)
 }
 
-/// Encodes an unscaled value. For a `fixed`, it is sign-extended to `fixed_size` bytes, but never truncated.
+/// Encodes an unscaled value. For a `fixed`, it is sign-extended to `fixed_size` bytes, but never
+/// truncated.
 pub(super) fn to_bytes(number: &BigInt, fixed_size: Option<usize>) -> Vec<u8> {
     let mut bytes = number.to_signed_bytes_be();
     let padding = fixed_size.unwrap_or(0).saturating_sub(bytes.len());

@@ -1,7 +1,7 @@
 //! Decodes Avro data to plain JSON, which commands such as `tail` and `trace` display.
 //!
-//! The data may come from any producer, so its nesting and the size of the output are limited. Every function
-//! returns `None` for data that is invalid or exceeds a limit.
+//! The data may come from any producer, so its nesting and the size of the output are limited.
+//! Every function returns `None` for data that is invalid or exceeds a limit.
 
 use super::binary::{read_count, read_long};
 use super::encode::MAX_OUTPUT_BYTES;
@@ -25,7 +25,8 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Reads one value, and appends it to the output. `depth` counts the arrays, maps and records around it.
+    /// Reads one value, and appends it to the output. `depth` counts the arrays, maps and records
+    /// around it.
     fn read(&mut self, value_type: TypeIndex, depth: usize) -> Option<()> {
         if depth > MAX_DEPTH || self.json.len() > MAX_OUTPUT_BYTES {
             return None;
@@ -61,8 +62,9 @@ impl Decoder<'_> {
         Some(())
     }
 
-    /// Reads an array or a map, and writes its items between the brackets `open` and `close`. Avro encodes both as
-    /// blocks that begin with their item count, and ends them with a count of zero.
+    /// Reads an array or a map, and writes its items between the brackets `open` and `close`. Avro
+    /// encodes both as blocks that begin with their item count, and ends them with a count of
+    /// zero.
     fn read_blocks(
         &mut self,
         [open, close]: [char; 2],

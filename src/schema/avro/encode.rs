@@ -1,8 +1,10 @@
-//! Encodes JSON text as Avro records, arrays, maps and unions, and leaves single values to `Scalar`.
+//! Encodes JSON text as Avro records, arrays, maps and unions, and leaves single values to
+//! `Scalar`.
 //!
-//! Plain JSON does not say which branch of a union a value belongs to, so the encoder infers the branch from the
-//! value's outer levels. A payload can also *name* the branch as Avro's JSON encoding does: `{"long": 1}`.
-//! The encoder never backtracks, so its time is at most proportional to the payload's depth × size.
+//! Plain JSON does not say which branch of a union a value belongs to, so the encoder infers the
+//! branch from the value's outer levels. A payload can also *name* the branch as Avro's JSON
+//! encoding does: `{"long": 1}`. The encoder never backtracks, so its time is at most proportional
+//! to the payload's depth × size.
 
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
@@ -15,7 +17,8 @@ use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
 /// The size limit of the output, which defaults can make much larger than the payload.
 pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 20;
 
-/// The empty block that ends an array or a map. In an empty collection, the item count of 0 is already that block.
+/// The empty block that ends an array or a map. In an empty collection, the item count of 0 is
+/// already that block.
 const END_OF_BLOCKS: u8 = 0;
 
 /// The context for encoding one value. Each nested value gets its own copy.
@@ -24,7 +27,8 @@ pub(super) struct Encoder<'s> {
     schema: &'s AvroSchema,
     /// The number of arrays, maps and records around the value.
     depth: usize,
-    /// The JSON comes from a field's default in the schema, and so follows Avro's notation for defaults.
+    /// The JSON comes from a field's default in the schema, and so follows Avro's notation for
+    /// defaults.
     is_default: bool,
     /// Whether members that are `null` or `[]` are skipped if the schema cannot hold them.
     optional: OptionalMembers,
@@ -66,15 +70,18 @@ impl<'s> Encoder<'s> {
             AvroType::Record(fields) => self.nested()?.write_record(fields, json, out),
             AvroType::Union(branches) => {
                 let choice = self.choose_branch(branches, json)?;
-                // If the payload names the branch, as in `{"bytes": "09"}`, then `choice.json` is only the inner value, and so is
-                // shorter than `json`. Such a payload may follow Avro's JSON encoding, which writes a decimal as a string of raw bytes.
-                // `"09"` could then be the number 9 or the bytes 0x30 0x39, so a decimal is rejected if both readings are possible.
+                // If the payload names the branch, as in `{"bytes": "09"}`, then `choice.json` is
+                // only the inner value, and so is shorter than `json`. Such a
+                // payload may follow Avro's JSON encoding, which writes a decimal as a string of
+                // raw bytes. `"09"` could then be the number 9 or the bytes 0x30
+                // 0x39, so a decimal is rejected if both readings are possible.
                 let is_named_branch = choice.json.len() < json.len();
                 if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.type_index]
                 {
                     scalar.reject_if_ambiguous(choice.json)?;
                 }
-                // Avro writes the index of the branch before the value, in the same encoding as a count.
+                // Avro writes the index of the branch before the value, in the same encoding as a
+                // count.
                 write_count(choice.position, out);
                 self.write(choice.type_index, choice.json, out)
             }
@@ -160,14 +167,15 @@ impl<'s> Encoder<'s> {
         Ok(())
     }
 
-    /// Selects the union branch for `json`, and fails if there is none or the choice is ambiguous. `branches` holds the
-    /// name and type of each branch.
+    /// Selects the union branch for `json`, and fails if there is none or the choice is ambiguous.
+    /// `branches` holds the name and type of each branch.
     fn choose_branch<'j>(
         self,
         branches: &[(String, TypeIndex)],
         json: &'j str,
     ) -> Result<BranchChoice<'j>, Violation> {
-        // This is set if the value is not `null`, and the union has only one branch other than `null`.
+        // This is set if the value is not `null`, and the union has only one branch other than
+        // `null`.
         let sole_branch = match self.schema.sole_non_null_branch(branches) {
             Some((position, type_index)) if json != "null" => {
                 Some(BranchChoice { position, type_index, json })
@@ -179,19 +187,22 @@ impl<'s> Encoder<'s> {
         let named = members.as_ref().and_then(|members| named_branch(branches, members));
         let is_candidate =
             |choice: &BranchChoice<'_>| match (&self.schema[choice.type_index], named) {
-                // An object that names a branch could also be a map with one entry, if the map can hold the inner value.
+                // An object that names a branch could also be a map with one entry, if the map can
+                // hold the inner value.
                 (AvroType::Map(values), Some(named)) => self.may_hold(*values, named.json),
                 _ => self.matches_top_level(choice.type_index, choice.json, members.as_ref()),
             };
 
-        // The common union of `null` and one type needs no search, unless the value is an object that does not match.
+        // The common union of `null` and one type needs no search, unless the value is an object
+        // that does not match.
         if let Some(choice) = sole_branch
             && (!is_object || is_candidate(&choice))
         {
             return Ok(choice);
         }
 
-        // Collect every possible reading: each branch that matches the value as a whole, and the branch that the value names.
+        // Collect every possible reading: each branch that matches the value as a whole, and the
+        // branch that the value names.
         let mut candidates = SmallVec::<[BranchChoice<'_>; 2]>::new();
         for (position, (_, type_index)) in branches.iter().enumerate() {
             let choice = BranchChoice { position, type_index: *type_index, json };
@@ -205,8 +216,9 @@ impl<'s> Encoder<'s> {
             }
         }
 
-        // Several record branches can have the same field names, and differ only in a field's type, such as an enum that serves as a
-        // tag. Narrow the candidates to those whose fields accept the values, unless that would leave none.
+        // Several record branches can have the same field names, and differ only in a field's type,
+        // such as an enum that serves as a tag. Narrow the candidates to those whose fields
+        // accept the values, unless that would leave none.
         let accepts_values =
             |choice: &BranchChoice<'_>| self.fields_accept_values(choice, members.as_ref());
         if candidates.len() > 1 && !self.is_default && candidates.iter().any(accepts_values) {
@@ -214,7 +226,8 @@ impl<'s> Encoder<'s> {
         }
 
         match &*candidates {
-            // Encoding with the only non-null branch will fail too, but with a more precise violation.
+            // Encoding with the only non-null branch will fail too, but with a more precise
+            // violation.
             [] => sole_branch.ok_or_else(|| Violation::new("matches no branch of its union")),
             [only] => Ok(*only),
             // Avro specifies that a default belongs to the first branch that matches it.
@@ -227,7 +240,8 @@ impl<'s> Encoder<'s> {
         }
     }
 
-    /// Returns the first of `int`, `long`, `double` and `float` among `candidates`, or `None` if any has another type.
+    /// Returns the first of `int`, `long`, `double` and `float` among `candidates`, or `None` if
+    /// any has another type.
     fn preferred_numeric_branch<'j>(
         self,
         candidates: &[BranchChoice<'j>],
@@ -243,7 +257,8 @@ impl<'s> Encoder<'s> {
         best.map(|(_, choice)| choice)
     }
 
-    /// Returns whether the type may accept `json`, judging by its top level. A union is assumed to accept anything.
+    /// Returns whether the type may accept `json`, judging by its top level. A union is assumed to
+    /// accept anything.
     fn may_hold(self, type_index: TypeIndex, json: &str) -> bool {
         if matches!(self.schema[type_index], AvroType::Union(_)) {
             return true;
@@ -252,8 +267,9 @@ impl<'s> Encoder<'s> {
         self.matches_top_level(type_index, json, members.as_ref())
     }
 
-    /// Returns whether `json` matches a type other than a union, without checking nested values. `members` must be set
-    /// if `json` is an object. A scalar is checked by encoding it into a scratch buffer.
+    /// Returns whether `json` matches a type other than a union, without checking nested values.
+    /// `members` must be set if `json` is an object. A scalar is checked by encoding it into a
+    /// scratch buffer.
     fn matches_top_level(
         self,
         type_index: TypeIndex,
@@ -277,7 +293,8 @@ impl<'s> Encoder<'s> {
         }
     }
 
-    /// Returns whether each field of a record branch may accept its member's value. It is true for any other branch.
+    /// Returns whether each field of a record branch may accept its member's value. It is true for
+    /// any other branch.
     fn fields_accept_values(
         self,
         choice: &BranchChoice<'_>,
@@ -295,8 +312,9 @@ impl<'s> Encoder<'s> {
         })
     }
 
-    /// Returns whether to treat a member with the value `json` as absent. That is so if `optional` allows skipping the
-    /// value, and `field_type` cannot hold it. `field_type` is `None` if the record has no field for the member.
+    /// Returns whether to treat a member with the value `json` as absent. That is so if `optional`
+    /// allows skipping the value, and `field_type` cannot hold it. `field_type` is `None` if
+    /// the record has no field for the member.
     fn skips_member(self, field_type: Option<TypeIndex>, json: &str) -> bool {
         let OptionalMembers { nulls, empty_arrays } = self.optional;
         let is_optional = (nulls && json == "null") || (empty_arrays && json == "[]");
@@ -327,7 +345,8 @@ impl<'s> Encoder<'s> {
     }
 }
 
-/// If an object's only member has the name of a branch, as in `{"long": 1}`, returns that branch and the inner value.
+/// If an object's only member has the name of a branch, as in `{"long": 1}`, returns that branch
+/// and the inner value.
 fn named_branch<'j>(
     branches: &[(String, TypeIndex)],
     members: &Members<'j>,

@@ -1,5 +1,5 @@
-//! Splits a JSON object into its top-level members for the Avro encoder. Values stay JSON text, so numbers keep
-//! every digit.
+//! Splits a JSON object into its top-level members for the Avro encoder. Values stay JSON text, so
+//! numbers keep every digit.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,8 +12,8 @@ use crate::schema::Violation;
 
 /// The members of an object, as pairs of a unique name and the JSON text of its value.
 ///
-/// They are sorted by the name's length and then by its bytes. PostgreSQL's `jsonb` has the same order, so most
-/// payloads are already sorted.
+/// They are sorted by the name's length and then by its bytes. PostgreSQL's `jsonb` has the same
+/// order, so most payloads are already sorted.
 pub(super) struct Members<'a>(pub(super) Vec<(Cow<'a, str>, &'a str)>);
 
 impl<'a> Members<'a> {
@@ -50,7 +50,8 @@ fn sort_key(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
 
-/// Returns the unescaped content of `json`, which must be well-formed, or `None` if it is not a string.
+/// Returns the unescaped content of `json`, which must be well-formed, or `None` if it is not a
+/// string.
 pub(super) fn unquote(json: &str) -> Option<Cow<'_, str>> {
     let content = json.strip_prefix('"')?.strip_suffix('"')?;
     if content.contains('\\') { serde_json::from_str(json).ok() } else { Some(content.into()) }
@@ -62,7 +63,8 @@ struct MemberName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Members<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // An empty list, with room for a typical object, serves as the visitor that collects the members.
+        // An empty list, with room for a typical object, serves as the visitor that collects the
+        // members.
         deserializer.deserialize_map(Self(Vec::with_capacity(8)))
     }
 }

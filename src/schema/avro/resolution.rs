@@ -1,5 +1,5 @@
-//! Checks by Avro's rules of schema resolution whether a consumer with the *reader* schema can read all data that was
-//! written with the *writer* schema.
+//! Checks by Avro's rules of schema resolution whether a consumer with the *reader* schema can read
+//! all data that was written with the *writer* schema.
 
 use std::collections::HashSet;
 
@@ -17,8 +17,8 @@ pub(super) fn can_read(reader: &AvroSchema, writer: &AvroSchema) -> bool {
 struct Resolution<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
-    /// The pairs whose check has begun. A pair counts as compatible during its own check, so that the check of a
-    /// recursive type terminates.
+    /// The pairs whose check has begun. A pair counts as compatible during its own check, so that
+    /// the check of a recursive type terminates.
     visited: HashSet<(usize, usize)>,
     incompatible: HashSet<(usize, usize)>,
 }
@@ -40,7 +40,8 @@ impl Resolution<'_> {
         let writer = self.writer;
         let Some(reader_names) = reader.names.get(reader_type.0) else { return false };
         let Some(writer_names) = writer.names.get(writer_type.0) else { return false };
-        // The writer's name must be the reader's name or one of its aliases. Unnamed types all have the empty name.
+        // The writer's name must be the reader's name or one of its aliases. Unnamed types all have
+        // the empty name.
         let names_match = writer_names
             .name_and_aliases
             .first()
@@ -58,7 +59,8 @@ impl Resolution<'_> {
             | (AvroType::Map(reader_item), AvroType::Map(writer_item)) => {
                 self.can_read(*reader_item, *writer_item)
             }
-            // Each of the reader's fields needs a compatible field of the writer, or a default if the writer has none.
+            // Each of the reader's fields needs a compatible field of the writer, or a default if
+            // the writer has none.
             (AvroType::Record(reader_fields), AvroType::Record(writer_fields)) => {
                 reader_fields.iter().zip(&reader_names.field_aliases).all(|(field, aliases)| {
                     let by_name = writer_fields.iter().find(|written| written.name == field.name);
@@ -80,8 +82,8 @@ impl Resolution<'_> {
 
 /// Returns whether the writer's scalar type equals the reader's, or can be promoted to it.
 ///
-/// A logical type is compared with a plain one by its underlying type. Two different logical types never match,
-/// because their values mean different things.
+/// A logical type is compared with a plain one by its underlying type. Two different logical types
+/// never match, because their values mean different things.
 fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &TypeNames) -> bool {
     use Scalar::{Bytes, Double, Enum, Float, Int, Long, String};
     match (reader_type, writer_type) {
@@ -93,7 +95,8 @@ fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &Ty
         _ => match (underlying(reader_type), underlying(writer_type)) {
             (Some(plain), None) => can_read_scalar(&plain, writer_type, reader_names),
             (None, Some(plain)) => can_read_scalar(reader_type, &plain, reader_names),
-            // These are the promotions that Avro allows. `Bytes` without a size is the type `bytes`, as opposed to a `fixed`.
+            // These are the promotions that Avro allows. `Bytes` without a size is the type
+            // `bytes`, as opposed to a `fixed`.
             _ => matches!(
                 (reader_type, writer_type),
                 (Long, Int)
@@ -106,11 +109,13 @@ fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &Ty
     }
 }
 
-/// Returns the primitive type that encodes a textual UUID, a date or a time, and `None` for any other type.
+/// Returns the primitive type that encodes a textual UUID, a date or a time, and `None` for any
+/// other type.
 fn underlying(scalar: &Scalar) -> Option<Scalar> {
     match scalar {
         Scalar::Uuid => Some(Scalar::String),
-        // The second field is the unit. Avro stores `date` and `time-millis` as an `int`, and the other times as a `long`.
+        // The second field is the unit. Avro stores `date` and `time-millis` as an `int`, and the
+        // other times as a `long`.
         Scalar::Temporal(Temporal::Date, _) | Scalar::Temporal(Temporal::Time, MILLIS) => {
             Some(Scalar::Int)
         }

@@ -1,7 +1,8 @@
-//! Encodes and decodes the Avro types that contain no other values: primitives, enums, `fixed` and logical types.
+//! Encodes and decodes the Avro types that contain no other values: primitives, enums, `fixed` and
+//! logical types.
 //!
-//! Each `write_*` method appends the encoding to `out`, or returns `None` if the type cannot hold the value. The caller
-//! then gets the error from [`Scalar::violation`].
+//! Each `write_*` method appends the encoding to `out`, or returns `None` if the type cannot hold
+//! the value. The caller then gets the error from [`Scalar::violation`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,7 +21,8 @@ use crate::schema::Violation;
 /// The number of digits in `i64::MAX`.
 const MAX_LONG_DIGITS: usize = 19;
 
-/// A scalar type. A variant's `size` is the length in bytes if the underlying type is `fixed`, and `None` for `bytes`.
+/// A scalar type. A variant's `size` is the length in bytes if the underlying type is `fixed`, and
+/// `None` for `bytes`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Scalar {
     Null,
@@ -59,8 +61,8 @@ impl Scalar {
         }
     }
 
-    /// Encodes a field's default from the schema. Avro writes a default as a value of the underlying type, and bytes as
-    /// a string with one character per byte.
+    /// Encodes a field's default from the schema. Avro writes a default as a value of the
+    /// underlying type, and bytes as a string with one character per byte.
     pub(super) fn write_default(&self, json: &str, out: &mut Vec<u8>) -> Option<()> {
         match self {
             Self::Bytes { size } | Self::Decimal { size, .. } | Self::BinaryUuid { size } => {
@@ -73,25 +75,28 @@ impl Scalar {
         }
     }
 
-    /// Rejects a decimal string that has two readings. It applies if the payload names the union branch, as in
-    /// `{"bytes": "09"}`.
+    /// Rejects a decimal string that has two readings. It applies if the payload names the union
+    /// branch, as in `{"bytes": "09"}`.
     ///
-    /// That syntax comes from Avro's JSON encoding, in which the string holds the decimal's raw bytes, and those may
-    /// happen to be ASCII digits. The string is accepted as a number only if it has exactly `scale` decimal places, or
-    /// if its bytes would not be a valid value of the type.
+    /// That syntax comes from Avro's JSON encoding, in which the string holds the decimal's raw
+    /// bytes, and those may happen to be ASCII digits. The string is accepted as a number only
+    /// if it has exactly `scale` decimal places, or if its bytes would not be a valid value of
+    /// the type.
     pub(super) fn reject_if_ambiguous(&self, json: &str) -> Result<(), Violation> {
         let (Self::Decimal { precision, scale, size }, Some(text)) = (self, unquote(json)) else {
             return Ok(());
         };
         let has_exact_scale = *scale > 0
             && text.split_once('.').is_some_and(|(_, fraction)| fraction.len() == *scale);
-        // Read the string's bytes as a big-endian integer, as Avro would, and check that it has at most `precision` digits.
+        // Read the string's bytes as a big-endian integer, as Avro would, and check that it has at
+        // most `precision` digits.
         let bytes_are_within_precision = || {
             let integer = decimal::to_text(text.as_bytes(), /* scale */ 0);
             decimal::parse_unscaled(&integer, *precision, /* scale */ 0).is_some()
         };
         let fits_fixed_size = size.is_none_or(|size| size == text.len());
-        // A decimal needs no more bytes than it has digits, so a longer string is ruled out without converting it.
+        // A decimal needs no more bytes than it has digits, so a longer string is ruled out without
+        // converting it.
         let may_be_bytes =
             fits_fixed_size && text.len() <= *precision && bytes_are_within_precision();
         if may_be_bytes && !has_exact_scale {
@@ -102,7 +107,8 @@ impl Scalar {
         Ok(())
     }
 
-    /// Encodes a column's value. Unlike in JSON, a string has no quotes, and bytes are not in Base64.
+    /// Encodes a column's value. Unlike in JSON, a string has no quotes, and bytes are not in
+    /// Base64.
     pub(super) fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         if let Self::Bytes { size } = self {
             return write_bytes_or_fixed(text, *size, out);
@@ -157,8 +163,8 @@ impl Scalar {
                 write_bytes_or_fixed(&bytes, *size, out)?;
             }
             Self::Temporal(kind, unit) => {
-                // The number counts the type's units. Some JSON libraries write seconds instead, as in `1767261600.0`, which would
-                // silently become a wrong time.
+                // The number counts the type's units. Some JSON libraries write seconds instead, as
+                // in `1767261600.0`, which would silently become a wrong time.
                 let is_valid = |count: &i64| {
                     kind.is_in_range(*count, *unit) && !kind.looks_like_epoch_seconds(text)
                 };
@@ -169,9 +175,11 @@ impl Scalar {
         Some(())
     }
 
-    /// Reads one value from the front of `data`, and returns it as JSON text, or `None` if the data is invalid.
+    /// Reads one value from the front of `data`, and returns it as JSON text, or `None` if the data
+    /// is invalid.
     pub(super) fn read(&self, data: &mut &[u8]) -> Option<String> {
-        // JSON has no numbers for NaN and infinity, which Rust prints as `inf`, so they become strings.
+        // JSON has no numbers for NaN and infinity, which Rust prints as `inf`, so they become
+        // strings.
         let float_to_json = |text: String| match &*text.replace("inf", "Infinity") {
             name if NOT_FINITE.contains(&name) => json!(name).to_string(),
             _ => text,
@@ -196,8 +204,8 @@ impl Scalar {
             Self::Enum(symbols) => json!(symbols.get(read_count(data)?)?),
             Self::Decimal { scale, size, .. } => {
                 let bytes = read_bytes_or_fixed(data, *size)?;
-                // No supported decimal has more bytes than the limit on digits, and a longer one would be slow to
-                // format.
+                // No supported decimal has more bytes than the limit on digits, and a longer one
+                // would be slow to format.
                 if bytes.len() > decimal::MAX_PRECISION {
                     return None;
                 }
@@ -220,13 +228,15 @@ impl Scalar {
         Some(value.to_string())
     }
 
-    /// Ranks the plain numeric types, and returns `None` for any other. If several numeric branches of a union can hold
-    /// a number, they all mean the same, and the encoder takes the one with the lowest rank.
+    /// Ranks the plain numeric types, and returns `None` for any other. If several numeric branches
+    /// of a union can hold a number, they all mean the same, and the encoder takes the one with
+    /// the lowest rank.
     pub(super) fn numeric_rank(&self) -> Option<usize> {
         [Self::Int, Self::Long, Self::Double, Self::Float].iter().position(|it| it == self)
     }
 
-    /// Returns the error for a value that this type cannot hold. The value `json` affects the wording, but never appears in it.
+    /// Returns the error for a value that this type cannot hold. The value `json` affects the
+    /// wording, but never appears in it.
     pub(super) fn violation(&self, json: &str) -> Violation {
         let expected = match self {
             Self::Null => "null",

@@ -1,6 +1,7 @@
 //! Converts between RFC 3339 text and Avro's logical types for dates and times.
 //!
-//! Avro stores a `count` of units, such as days or milliseconds, since 1970, or since midnight for a time of day.
+//! Avro stores a `count` of units, such as days or milliseconds, since 1970, or since midnight for
+//! a time of day.
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -20,7 +21,8 @@ pub(super) enum Temporal {
 }
 
 impl Temporal {
-    /// Parses `text` into a count of units, rounding down. Returns `None` if it is invalid or out of range.
+    /// Parses `text` into a count of units, rounding down. Returns `None` if it is invalid or out
+    /// of range.
     pub(super) fn parse(self, text: &str, unit_nanos: i64) -> Option<i64> {
         // The parser accepts only full timestamps, so any other type is first completed to one.
         let time = match self.timestamp_affixes() {
@@ -41,7 +43,8 @@ impl Temporal {
         Some(timestamp.strip_prefix(before)?.strip_suffix(after)?.to_owned())
     }
 
-    /// Returns whether `count` is valid for this type: a date is an `int`, and a time of day is less than a day.
+    /// Returns whether `count` is valid for this type: a date is an `int`, and a time of day is
+    /// less than a day.
     pub(super) fn is_in_range(self, count: i64, unit_nanos: i64) -> bool {
         match self {
             Self::Date => i32::try_from(count).is_ok(),
@@ -50,11 +53,13 @@ impl Temporal {
         }
     }
 
-    /// Returns whether `number` has a decimal point or an exponent, and is plausible only as seconds since 1970.
-    /// Some JSON libraries write times in that form, which would silently be misread in the type's own unit.
+    /// Returns whether `number` has a decimal point or an exponent, and is plausible only as
+    /// seconds since 1970. Some JSON libraries write times in that form, which would silently
+    /// be misread in the type's own unit.
     pub(super) fn looks_like_epoch_seconds(self, number: &str) -> bool {
-        // These are the magnitudes that make sense as seconds, but not in the type's unit. As seconds, 1e11 is beyond the year 5000.
-        // A timestamp below 1e11 milliseconds would precede March 1973, and a date of 3e6 days or more would follow the year 9999.
+        // These are the magnitudes that make sense as seconds, but not in the type's unit. As
+        // seconds, 1e11 is beyond the year 5000. A timestamp below 1e11 milliseconds would
+        // precede March 1973, and a date of 3e6 days or more would follow the year 9999.
         let range = match self {
             Self::Date => 3e6..1e11,
             Self::Time => return false,

@@ -1,8 +1,9 @@
-//! Tests the compilation, encoding, decoding and resolution of Avro schemas. One test checks the encoder against the
-//! decoder of `apache-avro`, with which it shares no code.
+//! Tests the compilation, encoding, decoding and resolution of Avro schemas. One test checks the
+//! encoder against the decoder of `apache-avro`, with which it shares no code.
 //!
-//! In expected bytes, Avro's zigzag encoding doubles every non-negative integer, length and union branch index.
-//! The first argument of `encode_json` and `encode_text` is a *prefix*: bytes that are copied in front of the encoded value.
+//! In expected bytes, Avro's zigzag encoding doubles every non-negative integer, length and union
+//! branch index. The first argument of `encode_json` and `encode_text` is a *prefix*: bytes that
+//! are copied in front of the encoded value.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value as Avro;
@@ -27,7 +28,8 @@ impl AvroSchema {
     }
 }
 
-/// Encodes `json` and decodes it again. Returns the resulting JSON, or the violation's message if encoding fails.
+/// Encodes `json` and decodes it again. Returns the resulting JSON, or the violation's message if
+/// encoding fails.
 fn round_trip(schema: Value, json: &str) -> String {
     let schema = compile(&[schema]).unwrap();
     match schema.encode(json.as_bytes()) {
@@ -40,15 +42,17 @@ fn record(name: &str, fields: Value) -> Value {
     json!({"type": "record", "name": name, "fields": fields})
 }
 
-/// Returns the schema of the logical type `name` over the type `base`. Only a decimal uses the precision and scale.
+/// Returns the schema of the logical type `name` over the type `base`. Only a decimal uses the
+/// precision and scale.
 fn logical(base: &str, name: &str) -> Value {
     json!({"type": base, "logicalType": name, "precision": 21, "scale": 2})
 }
 
-/// Returns a random schema, a random value of it as JSON, and that value as `apache-avro` must decode it.
+/// Returns a random schema, a random value of it as JSON, and that value as `apache-avro` must
+/// decode it.
 ///
-/// The schema depends only on `seed` and the nesting `depth`, and the value on `rng`. Calls with the same seed thus
-/// give different values of one schema.
+/// The schema depends only on `seed` and the nesting `depth`, and the value on `rng`. Calls with
+/// the same seed thus give different values of one schema.
 fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
     let mut schema_rng = SmallRng::seed_from_u64(seed);
     let name = format!("n{seed}");
@@ -60,8 +64,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         .collect();
     let base64 = |bytes: &[u8]| json!(base64::prelude::BASE64_STANDARD.encode(bytes));
 
-    // The cases below 12 are scalars, and the others contain further values. The root is never a scalar, and nesting
-    // ends at depth 4.
+    // The cases below 12 are scalars, and the others contain further values. The root is never a
+    // scalar, and nesting ends at depth 4.
     let cases = match depth {
         0 => 12..17,
         1..4 => 0..17,
@@ -88,7 +92,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         9 => {
             let mut schema =
                 logical(if schema_rng.random() { "bytes" } else { "fixed" }, "decimal");
-            // Only a `fixed` uses the name and the size. Ten bytes are enough for the precision of 21 digits.
+            // Only a `fixed` uses the name and the size. Ten bytes are enough for the precision of
+            // 21 digits.
             schema["name"] = json!(name);
             schema["size"] = json!(10);
             // Avro stores `long` as the unscaled value, so at scale 2 the number is `long` / 100.
@@ -137,7 +142,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         }
         // This is a union of `null`, a random type and `boolean`, with a value of a random branch.
         14 => match (generate(inner_seed, depth + 1, rng), rng.random_range(0..3)) {
-            // A union may contain neither a union nor a second `boolean`, so such a type is returned by itself.
+            // A union may contain neither a union nor a second `boolean`, so such a type is
+            // returned by itself.
             ((schema, json, avro), _) if schema.is_array() || schema == "boolean" => {
                 (schema, json, avro)
             }
@@ -153,7 +159,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 (json!(["null", schema, "boolean"]), json, Avro::Union(1, avro.into()))
             }
         },
-        // This is a record whose fields are not in sorted order. The JSON omits `z`, whose default is the byte 255.
+        // This is a record whose fields are not in sorted order. The JSON omits `z`, whose default
+        // is the byte 255.
         _ => {
             let mut fields = vec![json!({"name": "z", "type": "bytes", "default": "ÿ"})];
             let mut json = json!({});
@@ -195,8 +202,8 @@ fn an_independent_decoder_reads_random_values_of_random_schemas() {
 fn member_order_and_spelling_do_not_change_the_bytes() {
     let schema = compile(&[json!({"type": "map", "values": "int"})]).unwrap();
     for json in [r#"{"a":1,"b":2}"#, r#" {"\u0062": 2.0, "a": 1e0} "#] {
-        // The bytes are the arbitrary prefix 9, the entry count, each key with its length and value, and the end
-        // marker.
+        // The bytes are the arbitrary prefix 9, the entry count, each key with its length and
+        // value, and the end marker.
         assert_eq!(
             schema.encode_json(&[9], json.as_bytes(), OptionalMembers::default()).unwrap(),
             [9, 4, 2, b'a', 2, 2, b'b', 4, 0]
@@ -226,7 +233,8 @@ fn a_decimal_is_never_rounded() {
     let decimal = |json| round_trip(logical("bytes", "decimal"), json);
     assert_eq!(decimal("1234567890123456789.010"), r#""1234567890123456789.01""#);
     assert_eq!(decimal("-5e-2"), r#""-0.05""#);
-    // The type allows 19 digits before the point and 2 after it. The first three values need more, and the rest are not numbers.
+    // The type allows 19 digits before the point and 2 after it. The first three values need more,
+    // and the rest are not numbers.
     for wrong in ["0.001", "1e19", "1e2000000000", r#""1,5""#, r#""""#] {
         assert_eq!(decimal(wrong), "`$` must be a decimal with precision 21 and scale 2");
     }
@@ -253,7 +261,8 @@ fn an_ambiguous_union_needs_the_name_of_a_branch() {
     let schema = compile(&[json!(["double", "long", branch("x.A"), branch("x.B")])]).unwrap();
     let encode = |json: &str| schema.encode(json.as_bytes());
     assert!(encode(r#"{"n": 1}"#).unwrap_err().to_string().contains("several branches"));
-    // The first value takes branch 3, `x.B`. The second takes branch 1, because `long` is preferred to `double`.
+    // The first value takes branch 3, `x.B`. The second takes branch 1, because `long` is preferred
+    // to `double`.
     assert_eq!(encode(r#"{"x.B": {"n": 1}}"#).unwrap(), [6, 2]);
     assert_eq!(encode("3").unwrap(), [2, 6]);
 }
@@ -266,8 +275,9 @@ fn a_branch_can_be_named_in_a_union_that_also_has_a_map() {
     // The first byte is the doubled branch index: 0 for the map, and 2 for the record.
     let branch = |json: &str| schema.encode(json.as_bytes()).unwrap()[0];
     assert_eq!([r#"{"map": {"a": "b"}}"#, r#"{"x.A": {"a": "b"}}"#].map(branch), [0, 2]);
-    // The map's values are strings. In the first input, the member `map` has an object, so it can only be the name of the branch.
-    // In the second input, it has a string, so it is an ordinary entry of the map.
+    // The map's values are strings. In the first input, the member `map` has an object, so it can
+    // only be the name of the branch. In the second input, it has a string, so it is an
+    // ordinary entry of the map.
     for (json, decoded) in
         [(r#"{"map": {"a": "b"}}"#, r#"{"a":"b"}"#), (r#"{"map": "b"}"#, r#"{"map":"b"}"#)]
     {
@@ -309,7 +319,8 @@ fn epoch_seconds_are_rejected_and_other_numbers_keep_their_value() {
         assert_eq!(time(json), r#""2026-01-01T10:00:00Z""#);
     }
     assert_eq!(time("0.0"), r#""1970-01-01T00:00:00Z""#);
-    // A number counts as seconds if it has a decimal point or an exponent, and its magnitude is at least 1 and below 1e11.
+    // A number counts as seconds if it has a decimal point or an exponent, and its magnitude is at
+    // least 1 and below 1e11.
     for json in ["1767261600.000000000", "1767261600.5", "1.7672616E9", "-86400.0"] {
         assert!(time(json).contains("looks like epoch seconds"), "{json}");
     }
@@ -321,8 +332,8 @@ fn a_decimal_string_in_a_named_branch_is_rejected_if_it_may_be_raw_bytes() {
     let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
     // Avro's JSON encoding would read "09" as the two bytes 0x30 and 0x39.
     assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
-    // These are unambiguous. In order, they name no branch, are not a string, have exactly the type's two decimal places, and
-    // would exceed the precision if read as bytes.
+    // These are unambiguous. In order, they name no branch, are not a string, have exactly the
+    // type's two decimal places, and would exceed the precision if read as bytes.
     for json in
         [r#""09""#, r#"{"bytes": 9}"#, r#"{"bytes": "9.00"}"#, r#"{"bytes": "9.000000000"}"#]
     {
@@ -353,7 +364,8 @@ fn a_null_or_empty_array_is_skipped_only_if_no_field_can_hold_it() {
     let json = br#"{"lines": [], "limit": null, "count": null, "other": null, "more": []}"#;
     let no_prefix = &[];
     let skippable = OptionalMembers { nulls: true, empty_arrays: true };
-    // `lines` and `limit` can hold their values. `count` cannot be null, and gets its default. `other` and `more` have no field.
+    // `lines` and `limit` can hold their values. `count` cannot be null, and gets its default.
+    // `other` and `more` have no field.
     let data = schema.encode_json(no_prefix, json, skippable);
     assert_eq!(
         schema.decode(&data.unwrap()).unwrap(),

@@ -1,4 +1,5 @@
-//! Builds a JSON Schema validator from a root schema and the documents that are listed as its references.
+//! Builds a JSON Schema validator from a root schema and the documents that are listed as its
+//! references.
 //!
 //! A `$ref` resolves only to one of these documents. No other URL or file is ever read.
 
@@ -16,7 +17,8 @@ use super::metered::MeteredJson;
 use super::pattern;
 use crate::schema::SchemaTexts;
 
-/// The artificial base URL that turns a document's relative name into the absolute URL that the validator needs.
+/// The artificial base URL that turns a document's relative name into the absolute URL that the
+/// validator needs.
 const BASE_URL: &str = "schema:///";
 /// The characters that must be percent-encoded in a URI.
 const NOT_IN_URI: &AsciiSet = &CONTROLS
@@ -32,8 +34,9 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'|')
     .add(b'}');
-/// A custom keyword that always fails to compile. A `$ref` to an unlisted document resolves to a stub with only this
-/// keyword. The `$ref` is thus an error if the schema uses it, but harmless in an unused definition.
+/// A custom keyword that always fails to compile. A `$ref` to an unlisted document resolves to a
+/// stub with only this keyword. The `$ref` is thus an error if the schema uses it, but harmless in
+/// an unused definition.
 const UNLISTED_DOCUMENT_KEYWORD: &str = "pgoutbox.unlisted";
 /// The backtrack limit for matching one member name against a pattern of `patternProperties`.
 pub(super) const MAX_BACKTRACKS_PER_NAME: usize = 1000;
@@ -41,8 +44,8 @@ pub(super) const MAX_BACKTRACKS_PER_NAME: usize = 1000;
 const MAX_ERROR_WORDS: usize = 60;
 
 type FormatCheck = fn(&str) -> bool;
-/// The checks that replace the validator's own for these values of `format`. The validator ignores a format if the
-/// schema's draft predates it, and rejects some common durations and host names.
+/// The checks that replace the validator's own for these values of `format`. The validator ignores
+/// a format if the schema's draft predates it, and rejects some common durations and host names.
 const FORMATS: [(&str, FormatCheck); 10] = [
     ("duration", is_duration),
     ("hostname", |name| formats::is_valid_hostname_rfc1034(name.strip_suffix('.').unwrap_or(name))),
@@ -67,8 +70,8 @@ impl Retrieve for Documents {
     }
 }
 
-/// Returns the validator, and whether a pattern in `patternProperties` needs the backtracking regex engine.
-/// `checks_formats` says whether the keyword `format` is enforced.
+/// Returns the validator, and whether a pattern in `patternProperties` needs the backtracking regex
+/// engine. `checks_formats` says whether the keyword `format` is enforced.
 pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
@@ -84,8 +87,9 @@ pub(super) fn compile(
             .with_base_uri(utf8_percent_encode(&base, NOT_IN_URI).to_string())
     };
 
-    // Try the linear-time regex engine first. If a pattern has lookaround or backreferences, that fails, and the backtracking engine
-    // is used. The choice affects only `patternProperties`, because `validation_options` replaces the keyword `pattern`.
+    // Try the linear-time regex engine first. If a pattern has lookaround or backreferences, that
+    // fails, and the backtracking engine is used. The choice affects only `patternProperties`,
+    // because `validation_options` replaces the keyword `pattern`.
     if let Ok(validator) = options().with_pattern_options(PatternOptions::regex()).build(root) {
         return Ok((validator, false));
     }
@@ -97,13 +101,14 @@ pub(super) fn compile(
     Ok((validator, true))
 }
 
-/// Removes the percent-encoding and [`BASE_URL`], so that a message shows documents by their configured names.
+/// Removes the percent-encoding and [`BASE_URL`], so that a message shows documents by their
+/// configured names.
 pub(super) fn readable_location(url: &str) -> String {
     percent_decoded(url).replace(BASE_URL, "")
 }
 
-/// Returns the validator's options. They replace `pattern` with an implementation whose work is limited, and turn off
-/// the checks of `contentMediaType` and `contentEncoding`.
+/// Returns the validator's options. They replace `pattern` with an implementation whose work is
+/// limited, and turn off the checks of `contentMediaType` and `contentEncoding`.
 fn validation_options(
     checks_formats: bool,
 ) -> ValidationOptions<'static, Arc<dyn Retrieve>, MeteredJson> {
@@ -126,10 +131,11 @@ fn validation_options(
     options
 }
 
-/// Checks the format `duration`. Unlike RFC 3339, ISO 8601 and Java may omit a zero between two units, as in `PT1H2S`,
-/// which is accepted here.
+/// Checks the format `duration`. Unlike RFC 3339, ISO 8601 and Java may omit a zero between two
+/// units, as in `PT1H2S`, which is accepted here.
 fn is_duration(text: &str) -> bool {
-    // Insert `0M` for missing months between years and days, and for missing minutes between hours and seconds.
+    // Insert `0M` for missing months between years and days, and for missing minutes between hours
+    // and seconds.
     let mut with_zeros = text.to_owned();
     for (larger_unit, smaller_unit) in [('Y', 'D'), ('H', 'S')] {
         if let Some((head, tail)) = with_zeros.split_once(larger_unit)
@@ -141,8 +147,8 @@ fn is_duration(text: &str) -> bool {
     formats::is_valid_duration(&with_zeros)
 }
 
-/// Indexes each named document under up to three URLs: its name, its `$id`, and its name relative to the `$id` of the
-/// root schema, which is the first document.
+/// Indexes each named document under up to three URLs: its name, its `$id`, and its name relative
+/// to the `$id` of the root schema, which is the first document.
 fn index_documents(parsed: &[(&str, Value)]) -> Documents {
     let root_folder = parsed.first().and_then(|(_, root)| absolute_id(root)?.rsplit_once('/'));
     let mut by_url = HashMap::new();
@@ -152,8 +158,8 @@ fn index_documents(parsed: &[(&str, Value)]) -> Documents {
         let sibling = root_folder.map(|(folder, _)| format!("{folder}/{name}"));
         let urls = [Some(document_url(name)), absolute_id(document).map(str::to_owned), sibling];
         for url in urls.into_iter().flatten() {
-            // The validator normalizes a URL before it asks for the document, so the keys are normalized by the same parser. That
-            // parser needs percent-encoded input.
+            // The validator normalizes a URL before it asks for the document, so the keys are
+            // normalized by the same parser. That parser needs percent-encoded input.
             let url = utf8_percent_encode(url.trim_end_matches('#'), NOT_IN_URI).to_string();
             let normalized = jsonschema::uri::from_str(&url).map_or(url, Uri::into_string);
             by_url.entry(percent_decoded(&normalized)).or_insert_with(|| document.clone());
@@ -162,7 +168,8 @@ fn index_documents(parsed: &[(&str, Value)]) -> Documents {
     Documents(by_url.into())
 }
 
-/// Returns the URL for a document's name. A name with a colon has a scheme, and so already is a URL.
+/// Returns the URL for a document's name. A name with a colon has a scheme, and so already is a
+/// URL.
 fn document_url(name: &str) -> String {
     if name.contains(':') {
         name.to_owned()

@@ -21,7 +21,8 @@ pub(super) struct MeteredJson;
 pub(super) struct StepBudget {
     /// The remaining steps, or `None` once the budget is exceeded.
     remaining_steps: Cell<Option<usize>>,
-    /// The extra cost of iterating over an object's member, which pays for matching its name against patterns.
+    /// The extra cost of iterating over an object's member, which pays for matching its name
+    /// against patterns.
     steps_per_name_byte: usize,
 }
 
@@ -76,8 +77,9 @@ impl Json for MeteredJson {
     type PreparedKey = String;
     type StringBuffer = ();
 
-    // `KEYS_PER_LOOKUP` tunes how the validator looks up an object's members. The payload is a `serde_json` value, so the crate's own
-    // tuning for that type applies. `ACYCLIC` promises that no value contains itself.
+    // `KEYS_PER_LOOKUP` tunes how the validator looks up an object's members. The payload is a
+    // `serde_json` value, so the crate's own tuning for that type applies. `ACYCLIC` promises
+    // that no value contains itself.
     const KEYS_PER_LOOKUP: usize = SerdeJson::KEYS_PER_LOOKUP;
     const ACYCLIC: bool = true;
 
@@ -85,8 +87,9 @@ impl Json for MeteredJson {
         key.to_owned()
     }
 
-    /// The trait passes no budget here, so a limit that was reached on this string would go unnoticed. The only caller is the
-    /// default implementation of [`Object::try_for_each_name_node`], which is therefore overridden below.
+    /// The trait passes no budget here, so a limit that was reached on this string would go
+    /// unnoticed. The only caller is the default implementation of
+    /// [`Object::try_for_each_name_node`], which is therefore overridden below.
     fn with_string_node<T>(
         (): &mut (),
         _string: &str,
@@ -133,8 +136,8 @@ impl<'a> Node<'a, MeteredJson> for MeteredValue<'a> {
         self.inner.equals_value(expected)
     }
 
-    /// Charges one step, and returns `null` in place of the value. The validator calls this only to build an error,
-    /// which must not copy the payload.
+    /// Charges one step, and returns `null` in place of the value. The validator calls this only to
+    /// build an error, which must not copy the payload.
     fn to_value(&self) -> Cow<'a, Value> {
         self.spend(1);
         Cow::Owned(Value::Null)
@@ -162,7 +165,8 @@ impl<'a> Object<'a, MeteredJson> for Metered<'a, &'a Map<String, Value>> {
         self.with_same_budget(self.inner.iter())
     }
 
-    /// Presents each member's name as a JSON string with the object's budget, for the keyword `propertyNames`.
+    /// Presents each member's name as a JSON string with the object's budget, for the keyword
+    /// `propertyNames`.
     fn try_for_each_name_node<B>(
         &self,
         (): &mut (),

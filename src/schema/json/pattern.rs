@@ -9,15 +9,17 @@ use serde_json::{Value, json};
 
 use super::metered::{MeteredJson, MeteredValue};
 
-/// The backtrack limits of successive attempts to match a string. The engine does not report how often it has backtracked, so
-/// each attempt is charged for its whole limit. To keep easy matches cheap, a higher limit is tried only if the lower was reached.
+/// The backtrack limits of successive attempts to match a string. The engine does not report how
+/// often it has backtracked, so each attempt is charged for its whole limit. To keep easy matches
+/// cheap, a higher limit is tried only if the lower was reached.
 const BACKTRACK_LIMITS: [usize; 4] = [100, 1000, 10_000, 100_000];
 /// How many scanned bytes cost one step. Each backtrack is assumed to scan the whole text.
 pub(super) const BYTES_PER_STEP: usize = 16;
 
 /// A compiled pattern. Each matcher is the validator of a schema that has only this `pattern`.
 struct Pattern {
-    /// The matchers in the order in which they are tried, each with its backtrack limit, or `None` if it is linear.
+    /// The matchers in the order in which they are tried, each with its backtrack limit, or `None`
+    /// if it is linear.
     matchers: Vec<(Option<usize>, Validator)>,
 }
 
@@ -81,7 +83,8 @@ impl<'i> Keyword<'i, MeteredJson> for Pattern {
                 result => return result.is_ok(),
             }
         }
-        // Even the highest limit was reached. Returning `false` is not enough, because `not` or `if` could turn that into a pass.
+        // Even the highest limit was reached. Returning `false` is not enough, because `not` or
+        // `if` could turn that into a pass.
         value.exhaust_budget();
         false
     }

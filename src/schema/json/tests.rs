@@ -7,7 +7,8 @@ use serde_json::json;
 
 use super::*;
 
-/// Compiles pairs of a name and a text. The first is the root schema, and the others are its references.
+/// Compiles pairs of a name and a text. The first is the root schema, and the others are its
+/// references.
 fn compile(documents: &[(&str, &str)]) -> Result<JsonSchema, String> {
     let mut texts = SchemaTexts::default();
     documents.iter().try_for_each(|(name, text)| texts.add(name, text))?;
@@ -43,7 +44,8 @@ fn a_reference_resolves_only_to_a_listed_document() {
         assert!(error.contains("never fetches"), "{error}");
     }
 
-    // A listed document is found by its name or by its `$id`. It accepts only null, so it rejects the number.
+    // A listed document is found by its name or by its `$id`. It accepts only null, so it rejects
+    // the number.
     let root = ("a", r#"{"$id": "https://example.com/s/a", "$ref": "b"}"#);
     for other in [
         ("b", r#"{"type": "null"}"#),
@@ -59,7 +61,8 @@ fn validate_against(schema: Value, payload: Value) -> Result<(), Violation> {
 
 #[test]
 fn a_deep_recursive_union_is_validated_even_if_finding_the_error_path_takes_too_long() {
-    // Each of the three branches accepts one `op` from 0 to 2, so a payload whose innermost `op` is 3 is invalid.
+    // Each of the three branches accepts one `op` from 0 to 2, so a payload whose innermost `op` is
+    // 3 is invalid.
     let branch =
         |op| json!({"properties": {"arg": {"$ref": "#"}, "op": {"minimum": op, "maximum": op}}});
     let validate_nested = |depth, innermost_op| {
@@ -70,7 +73,8 @@ fn a_deep_recursive_union_is_validated_even_if_finding_the_error_path_takes_too_
     let valid_op = 0;
     let invalid_op = 3;
     validate_nested(/* depth */ 60, valid_op).unwrap();
-    // The search for the error's path visits all three branches at each level, so at depth 60 it runs out of steps.
+    // The search for the error's path visits all three branches at each level, so at depth 60 it
+    // runs out of steps.
     for (depth, reason) in [(1, "`$` fails `oneOf` of `a#`"), (60, "too many steps to find")] {
         let error = validate_nested(depth, invalid_op).unwrap_err();
         assert!(!error.is_inconclusive && error.to_string().contains(reason), "{error}");
@@ -96,8 +100,9 @@ fn backtracking_is_limited_per_string_and_per_payload() {
         "`$` fails `pattern` of `a#`"
     );
 
-    // This pattern never matches, and takes exponential time to fail. One short string is within the budget. A long
-    // string or many short ones exceed it, whether they are values or member names.
+    // This pattern never matches, and takes exponential time to fail. One short string is within
+    // the budget. A long string or many short ones exceed it, whether they are values or member
+    // names.
     let pattern = r"^(a|aa)+\1(?<!a)$";
     let text = |length| "a".repeat(length);
     let not_matching = json!({"items": {"not": {"pattern": pattern}}});
@@ -115,7 +120,8 @@ fn backtracking_is_limited_per_string_and_per_payload() {
     }
 }
 
-/// A pattern whose lookaround needs backtracking, and which takes exponential time to reject a name.
+/// A pattern whose lookaround needs backtracking, and which takes exponential time to reject a
+/// name.
 const SNAKE_CASE: &str = "^(?!_)([a-z]+_?)+(?<!_)$";
 
 #[test]
@@ -158,7 +164,8 @@ fn ordinary_member_names_are_checked_within_the_budget() {
 #[test]
 fn formats_apply_in_every_draft_unless_they_are_off() {
     let mut texts = SchemaTexts::default();
-    // Draft 7 predates the format `uuid`. The payload "?" is neither a UUID nor Base64, but `contentEncoding` is never checked.
+    // Draft 7 predates the format `uuid`. The payload "?" is neither a UUID nor Base64, but
+    // `contentEncoding` is never checked.
     let schema = r#"{"$schema": "http://json-schema.org/draft-07/schema#", "format": "uuid", "contentEncoding": "base64"}"#;
     texts.add("Event Schemas/é.json", schema).unwrap();
     let verdict =
@@ -194,7 +201,8 @@ fn multiple_of_uses_decimal_arithmetic() {
     let error = cents.validate(b"19.991").unwrap_err().to_string();
     assert_eq!(error, "`$` fails `multipleOf` of `a#`");
     let even = multiple_of("2").unwrap();
-    // The first value is 2^53 + 1, which a double would round to an even number. The keyword ignores strings.
+    // The first value is 2^53 + 1, which a double would round to an even number. The keyword
+    // ignores strings.
     let verdicts =
         ["9007199254740993", "1e300", r#""a""#].map(|it| even.validate(it.as_bytes()).is_ok());
     assert_eq!(verdicts, [false, true, true]);
@@ -203,7 +211,8 @@ fn multiple_of_uses_decimal_arithmetic() {
 
 #[test]
 fn formats_accept_what_common_libraries_write() {
-    // The valid duration omits its zero months and minutes, and the valid host name ends with a dot.
+    // The valid duration omits its zero months and minutes, and the valid host name ends with a
+    // dot.
     for (format, valid, invalid) in
         [("duration", "P1Y2DT1H2S", "PT1HS"), ("hostname", "example.com.", "example.com..")]
     {

@@ -1,4 +1,5 @@
-//! Tests which version of a registry subject an event gets, and when the subject is refreshed from the registry.
+//! Tests which version of a registry subject an event gets, and when the subject is refreshed from
+//! the registry.
 //!
 //! The tests play both the router and the refresh task. Their events are plain numbers, and all
 //! times are milliseconds since the start of the test.
@@ -42,7 +43,8 @@ fn select(subjects: &Subjects, topic: &str, number: u32) -> Result<u32, Rejectio
     })
 }
 
-/// Routes an invalid event that was read at `read_at`, which may request a refresh. Returns whether it must wait.
+/// Routes an invalid event that was read at `read_at`, which may request a refresh. Returns whether
+/// it must wait.
 fn must_wait(subjects: &Subjects, read_at: Instant) -> bool {
     let rejection = select(subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err();
     rejection.provisional.is_some_and(|verdict| verdict.request_refresh(read_at))
@@ -64,12 +66,14 @@ fn the_initial_version_is_tried_first_and_then_the_five_newest() {
         cause => panic!("{cause:?}"),
     };
 
-    // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which is counted.
+    // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which
+    // is counted.
     assert!(reason().contains("v10#"));
     assert_eq!(select(&subjects, ANY_TOPIC, 3).unwrap(), 2);
     assert_eq!(subjects.take_fallback_count(), 1);
 
-    // Six new versions displace the fallback. Version 10 still takes the event 20, and the newest one takes 21.
+    // Six new versions displace the fallback. Version 10 still takes the event 20, and the newest
+    // one takes 21.
     for id in 11..=16 {
         subjects.end_refresh(&subjects.of_topic(ANY_TOPIC), Instant::now(), Ok(vec![version(id)]));
     }
@@ -91,8 +95,9 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     assert!(!is_due(29_000) && is_due(30_000));
     assert!(must_wait(&subjects, at(10)) && is_due(10));
 
-    // A refresh that fails permanently ends the wait, like a successful one. But a verdict from before its end still makes the
-    // event wait (`request_refresh` returns true), because the event must be tried again with whatever the refresh has found.
+    // A refresh that fails permanently ends the wait, like a successful one. But a verdict from
+    // before its end still makes the event wait (`request_refresh` returns true), because the
+    // event must be tried again with whatever the refresh has found.
     subject.begin_refresh(at(20));
     let verdict_before_answer =
         select(&subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err().provisional.unwrap();
@@ -104,7 +109,8 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     );
     assert!(!must_wait(&subjects, at(10)) && !is_due(2000));
 
-    // An event that was read after that refresh began needs another refresh. That is due 1 s after the previous start, at 1020 ms.
+    // An event that was read after that refresh began needs another refresh. That is due 1 s after
+    // the previous start, at 1020 ms.
     assert!(must_wait(&subjects, at(30)) && !is_due(1019) && is_due(1020));
     assert_eq!(select(&subjects, ANY_TOPIC, 1).unwrap(), 1);
 
@@ -156,7 +162,8 @@ fn each_response_restarts_the_timeout() {
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
     subject.begin_refresh(at(0));
-    // A refresh consists of several requests. The registry responds to one of them, but the refresh does not end.
+    // A refresh consists of several requests. The registry responds to one of them, but the refresh
+    // does not end.
     subject.on_progress(at(4000));
     // The timeout now counts from the response at 4 s.
     let waits = [8999, 9000].map(|millis| {
@@ -169,12 +176,14 @@ fn each_response_restarts_the_timeout() {
 #[test]
 fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
     let preloaded = vec![("known".to_owned(), Ok([version(1)].into()))];
-    // Each topic has its own subject for record keys, named `<topic>-key`. A subject that is not preloaded starts without versions.
+    // Each topic has its own subject for record keys, named `<topic>-key`. A subject that is not
+    // preloaded starts without versions.
     let no_shared_versions = Arc::default();
     let subjects = Subjects::by_topic(RecordPart::Key, preloaded, no_shared_versions, PINNED);
     let at = clock();
 
-    // Overflow the cache with subjects that have no version. The preloaded one survives, although it is unused.
+    // Overflow the cache with subjects that have no version. The preloaded one survives, although
+    // it is unused.
     for topic in 0..3 * MAX_ON_DEMAND_SUBJECTS {
         subjects.of_topic(&topic.to_string());
     }

@@ -1,7 +1,7 @@
 //! Sends alerts to one receiver, an Alertmanager or a webhook, for as long as the relay runs.
 //!
-//! An alert is sent immediately when it fires or is resolved. In addition, all firing alerts are repeated at the
-//! interval `alerts.repeat`. An alert is firing until it has an `ends_at`.
+//! An alert is sent immediately when it fires or is resolved. In addition, all firing alerts are
+//! repeated at the interval `alerts.repeat`. An alert is firing until it has an `ends_at`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +20,13 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::service::status::{FailingReceiver, Status};
 
-/// The latest state of every alert that has fired. Unlike a queue, it does not grow while a receiver is unavailable.
-/// Such a receiver later gets the current states, and misses the transitions in between.
+/// The latest state of every alert that has fired. Unlike a queue, it does not grow while a
+/// receiver is unavailable. Such a receiver later gets the current states, and misses the
+/// transitions in between.
 pub(super) type LatestAlerts = BTreeMap<Labels, Alert>;
 
-/// Alertmanager resolves a firing alert that has not been sent again for this many repeat intervals.
+/// Alertmanager resolves a firing alert that has not been sent again for this many repeat
+/// intervals.
 const REPEATS_UNTIL_EXPIRY: u32 = 4;
 
 const RETRY_BACKOFF: BackoffPolicy =
@@ -102,12 +104,14 @@ pub(super) async fn run_delivery_loop(
     }
 }
 
-/// Returns the alerts that have fired or were resolved since the states in `sent`, and all firing alerts if
-/// `is_repeat_due` is set.
+/// Returns the alerts that have fired or were resolved since the states in `sent`, and all firing
+/// alerts if `is_repeat_due` is set.
 ///
-/// For Alertmanager, an alert is also due when its fix has changed. Suppose that Alertmanager mutes a lag alert while a broker is down.
-/// When the broker is back, Alertmanager announces the lag alert with the last text that it received. Without the update, that text would
-/// still ask for the broker's repair. A webhook gets no such update, because each request to a webhook may notify a person.
+/// For Alertmanager, an alert is also due when its fix has changed. Suppose that Alertmanager mutes
+/// a lag alert while a broker is down. When the broker is back, Alertmanager announces the lag
+/// alert with the last text that it received. Without the update, that text would still ask for the
+/// broker's repair. A webhook gets no such update, because each request to a webhook may notify a
+/// person.
 fn due_alerts<'a>(
     latest: &'a LatestAlerts,
     sent: &LatestAlerts,
@@ -146,7 +150,8 @@ pub(super) async fn send(
             let body = alertmanager_body(config, alerts, now);
             (url.expose(), "/api/v2/alerts", body)
         }
-        // A webhook's URL is complete, so no path is appended. URLs are stored as secrets, hence `expose`.
+        // A webhook's URL is complete, so no path is appended. URLs are stored as secrets, hence
+        // `expose`.
         ReceiverKind::Webhook => (url.expose(), "", webhook_body(config, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
@@ -164,7 +169,8 @@ pub(super) async fn send(
     Err(SendError { failure, body_excerpt: body_excerpt(answer.body()) })
 }
 
-/// Returns `: ` and the start of a response body on one line, to append to an error. It is empty for a blank body.
+/// Returns `: ` and the start of a response body on one line, to append to an error. It is empty
+/// for a blank body.
 fn body_excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -172,8 +178,9 @@ fn body_excerpt(body: &[u8]) -> String {
     if text.is_empty() { text } else { format!(": {text}") }
 }
 
-/// Builds the `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert gets an end time in
-/// the future. It thus expires unless it is repeated, because a relay that has exited cannot resolve it.
+/// Builds the `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert
+/// gets an end time in the future. It thus expires unless it is repeated, because a relay that has
+/// exited cannot resolve it.
 fn alertmanager_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     let lifetime = config.alerts.repeat.saturating_mul(REPEATS_UNTIL_EXPIRY).as_micros();
     let expires_at_micros =
@@ -223,8 +230,9 @@ mod tests {
     use super::*;
     use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
-    // `config()` names the relay `orders`, and has the default HTTP address 127.0.0.1:7432. A `firing_alert` is a warning on the
-    // metric `window_events`. It starts 1 µs after the epoch, and has the value 11, the summary `eleven` and only the label `alertname`.
+    // `config()` names the relay `orders`, and has the default HTTP address 127.0.0.1:7432. A
+    // `firing_alert` is a warning on the metric `window_events`. It starts 1 µs after the
+    // epoch, and has the value 11, the summary `eleven` and only the label `alertname`.
 
     // These are the values of `is_repeat_due`.
     const REPEAT: bool = true;
@@ -267,7 +275,8 @@ mod tests {
             ["b firing"]
         );
 
-        // The alert was resolved and has fired again since it was last sent, so it has a new start time.
+        // The alert was resolved and has fired again since it was last sent, so it has a new start
+        // time.
         let again =
             latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..firing_alert("b") }]);
         assert_eq!(
@@ -305,7 +314,8 @@ mod tests {
 
     #[test]
     fn alertmanager_gets_firing_alerts_with_an_expiry_time() {
-        // At 00:01:00, a firing alert gets an end time that is four default repeat intervals of one minute away.
+        // At 00:01:00, a firing alert gets an end time that is four default repeat intervals of one
+        // minute away.
         let now = Timestamp::from_micros(60_000_000);
         let json = alertmanager_body(&config(), &[&firing_alert("a"), &resolved_alert("b")], now);
         let expected = json!([

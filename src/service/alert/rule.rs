@@ -8,8 +8,8 @@
 //! | Firing | Inactive (*resolved*) | Has been back at `clear_threshold` for the duration `clear_after` |
 //!
 //! The rule's `bound` says whether *past* means above or below.
-//! Between the two thresholds, an alert neither fires nor is resolved, so it does not flap when the metric hovers
-//! around one of them. An unknown metric keeps an alert firing.
+//! Between the two thresholds, an alert neither fires nor is resolved, so it does not flap when the
+//! metric hovers around one of them. An unknown metric keeps an alert firing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -49,18 +49,18 @@ pub(super) struct RuleState {
     value: Option<f64>,
     /// See [`AlertStatus::condition`].
     condition: Option<Explanation>,
-    /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
-    /// `clear_threshold` for a firing one.
+    /// Since when the metric has called for the next transition: past `threshold` for a pending
+    /// rule, or back at `clear_threshold` for a firing one.
     transition_pending_since: Option<Moment>,
-    /// Whether the alert began before the last reload. A reload resets the delivery metrics, so their first healthy values do not
-    /// show that this alert's fault is gone.
+    /// Whether the alert began before the last reload. A reload resets the delivery metrics, so
+    /// their first healthy values do not show that this alert's fault is gone.
     predates_reload: bool,
     /// The alert while it fires.
     pub(super) alert: Option<Alert>,
 }
 
-/// Returns the labels that every alert has, for the rule `name`. Labels identify an alert and must not change, so
-/// `slot` is the configured name, and not that of the slot in use.
+/// Returns the labels that every alert has, for the rule `name`. Labels identify an alert and must
+/// not change, so `slot` is the configured name, and not that of the slot in use.
 pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> Labels {
     let mut labels = Labels::new();
     // Configured labels may override `instance`, but not the labels that are inserted after them.
@@ -80,8 +80,8 @@ pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> 
     labels
 }
 
-/// Returns the value of the label `instance`. Alertmanager identifies an alert by its labels, so without this one,
-/// an instance would resolve the alerts of the relay's other instances.
+/// Returns the value of the label `instance`. Alertmanager identifies an alert by its labels, so
+/// without this one, an instance would resolve the alerts of the relay's other instances.
 fn instance(config: &Config) -> String {
     match config.http_listen {
         Some(listen) => format!("{}:{}", host::name(), listen.port()),
@@ -89,10 +89,12 @@ fn instance(config: &Config) -> String {
     }
 }
 
-/// Returns the URL of this instance's `/alerts` page, which Alertmanager links to, or `None` if HTTP is off.
+/// Returns the URL of this instance's `/alerts` page, which Alertmanager links to, or `None` if
+/// HTTP is off.
 pub(super) fn generator_url(config: &Config) -> Option<String> {
     let listen = config.http_listen?;
-    // A wildcard address such as 0.0.0.0 is useless in a link, so the pod's IP or the host name replaces it.
+    // A wildcard address such as 0.0.0.0 is useless in a link, so the pod's IP or the host name
+    // replaces it.
     let authority = match config.pod_ip {
         _ if !listen.ip().is_unspecified() => listen.to_string(),
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
@@ -101,8 +103,8 @@ pub(super) fn generator_url(config: &Config) -> Option<String> {
     Some(format!("{}://{authority}/alerts", config.http_scheme()))
 }
 
-/// Hands each alert that was firing before a reload to the new rule with the same labels. An alert without such a rule
-/// is resolved at `now`.
+/// Hands each alert that was firing before a reload to the new rule with the same labels. An alert
+/// without such a rule is resolved at `now`.
 pub(super) fn inherit_firing_alerts<'a>(
     rules: &mut [RuleState],
     alerts: impl Iterator<Item = &'a mut Alert>,
@@ -139,7 +141,8 @@ impl RuleState {
         config.alerts.rules.iter().map(inactive).collect()
     }
 
-    /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been resolved.
+    /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been
+    /// resolved.
     pub(super) fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
         let AlertRule {
             metric, bound, threshold, clear_threshold, fire_after, clear_after, ..
@@ -157,8 +160,9 @@ impl RuleState {
             self.alert = Some(self.build_alert(value, readings, starts_at));
         }
 
-        // A relay that is starting or stopping can look healthy although the fault persists. `is_provisional` detects such a
-        // reading, which is treated as unknown, so that it cannot resolve an alert.
+        // A relay that is starting or stopping can look healthy although the fault persists.
+        // `is_provisional` detects such a reading, which is treated as unknown, so that it
+        // cannot resolve an alert.
         let is_firing = firing_since.is_some();
         let is_unknown = self.value.is_none()
             || (is_firing && readings.is_provisional(metric, self.predates_reload));
@@ -249,7 +253,8 @@ impl RuleState {
             severity: severity.name().into(),
             metric: metric.name().into(),
             rule: self.rule_in_words(),
-            // An infinite value means that no limit is being approached, so there is nothing to show.
+            // An infinite value means that no limit is being approached, so there is nothing to
+            // show.
             value: self
                 .value
                 .filter(|value| value.is_finite())

@@ -14,7 +14,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
 
-/// The time limit of a run. A run normally takes a few seconds, and one that hangs must not block later ones.
+/// The time limit of a run. A run normally takes a few seconds, and one that hangs must not block
+/// later ones.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of the last finished run, and whether another run is in progress.
@@ -34,7 +35,8 @@ impl CheckRunner {
         self.0.lock().clone()
     }
 
-    /// Starts a run with the relay's current configuration, and returns immediately. Fails if a run is in progress.
+    /// Starts a run with the relay's current configuration, and returns immediately. Fails if a run
+    /// is in progress.
     pub(super) fn start(&self, config: Arc<Config>) -> Result<(), Failure> {
         let was_running = std::mem::replace(&mut self.0.lock().is_running, true);
         if was_running {

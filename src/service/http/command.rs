@@ -1,4 +1,5 @@
-//! Runs the code of an administrative command, such as `pgoutbox resend`, on behalf of an HTTP request.
+//! Runs the code of an administrative command, such as `pgoutbox resend`, on behalf of an HTTP
+//! request.
 
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use crate::primitives::failure::Failure;
 /// The stack size of a main thread, on which the commands otherwise run.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
-/// Runs `command` on a thread of its own, and abandons it after `time_limit` or when the caller stops waiting.
+/// Runs `command` on a thread of its own, and abandons it after `time_limit` or when the caller
+/// stops waiting.
 ///
-/// A command can compute for seconds, for example to route the events of a resend. On the relay's few worker threads, that
-/// would delay the health probes and the background tasks that delivery depends on.
+/// A command can compute for seconds, for example to route the events of a resend. On the relay's
+/// few worker threads, that would delay the health probes and the background tasks that delivery
+/// depends on.
 pub(super) async fn run_command<T, F>(
     time_limit: Duration,
     command: impl FnOnce() -> F + Send + 'static,
@@ -46,7 +49,8 @@ where
     }
 }
 
-/// Returns `config` as if `--shard` had selected this process's shard, the only one to which the endpoint can send requests.
+/// Returns `config` as if `--shard` had selected this process's shard, the only one to which the
+/// endpoint can send requests.
 pub(super) fn for_own_shard(config: &Config) -> Config {
     Config { shard_flag: Some(config.source.sharding().own_shard.index), ..config.clone() }
 }

@@ -1,7 +1,9 @@
-//! Authorizes and routes the requests with which an operator pauses sinks, resends events and lists parked events.
+//! Authorizes and routes the requests with which an operator pauses sinks, resends events and lists
+//! parked events.
 //!
-//! Before a handler is chosen, a GET must be allowed to see events ([`page::authorize`]), and a POST to make changes
-//! ([`operator::authorize`]). A POST returns 202, because the relay carries it out later.
+//! Before a handler is chosen, a GET must be allowed to see events ([`page::authorize`]), and a
+//! POST to make changes ([`operator::authorize`]). A POST returns 202, because the relay carries it
+//! out later.
 
 use std::sync::Arc;
 

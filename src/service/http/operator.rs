@@ -1,13 +1,14 @@
-//! Handles the operator's requests: `POST /parked`, which `pgoutbox parked` and the web UI send, and `POST /check`.
-//! The other JSON handlers share this module's token check and response helpers.
+//! Handles the operator's requests: `POST /parked`, which `pgoutbox parked` and the web UI send,
+//! and `POST /check`. The other JSON handlers share this module's token check and response helpers.
 //!
 //! A request can skip events, so it must be authorized:
 //!
 //! - If `http.token` is configured, the request must carry it as a bearer token.
-//! - Otherwise, both the peer address and the `Host` header must identify the relay's own machine. The address is not
-//!   enough, because another site can point its own name at this machine and use a local browser (DNS rebinding).
-//! - The content type must be JSON. A browser sends JSON to another site only if that site allows it through CORS,
-//!   which this endpoint never does.
+//! - Otherwise, both the peer address and the `Host` header must identify the relay's own machine.
+//!   The address is not enough, because another site can point its own name at this machine and use
+//!   a local browser (DNS rebinding).
+//! - The content type must be JSON. A browser sends JSON to another site only if that site allows
+//!   it through CORS, which this endpoint never does.
 
 use std::net::IpAddr;
 
@@ -45,13 +46,15 @@ pub(super) struct ConnectionAddresses {
 }
 
 impl ConnectionAddresses {
-    /// Whether `ip` is a loopback address or the connection's local address. IPv4-mapped addresses count as IPv4.
+    /// Whether `ip` is a loopback address or the connection's local address. IPv4-mapped addresses
+    /// count as IPv4.
     fn is_local_ip(self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         ip.is_loopback() || ip == self.local.to_canonical()
     }
 
-    /// Whether a `Host` header, with or without a port, identifies this machine without relying on DNS.
+    /// Whether a `Host` header, with or without a port, identifies this machine without relying on
+    /// DNS.
     fn is_local_host(self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
@@ -68,7 +71,8 @@ pub(super) async fn respond(
     endpoint: &EndpointState,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
-    // This handle to the running relay has its configuration, its state and its channel for requests.
+    // This handle to the running relay has its configuration, its state and its channel for
+    // requests.
     let status = endpoint.status.borrow().clone();
     if head.method != Method::POST {
         let failure = Failure::definite(format!("`{}` accepts only POST", head.uri.path()));
@@ -84,7 +88,8 @@ pub(super) async fn respond(
                 .checks
                 .start(status.config)
                 .map_err(|failure| (status_code_for(&failure), failure))?;
-            // Both paths share one response type. For a check it is empty, because the web UI polls for the findings.
+            // Both paths share one response type. For a check it is empty, because the web UI polls
+            // for the findings.
             return Ok(ParkedAnswer::default());
         }
 
@@ -98,7 +103,8 @@ pub(super) async fn respond(
     }
 }
 
-/// Checks that a request may change something, by the rules at the top of this file. `token` is `http.token`.
+/// Checks that a request may change something, by the rules at the top of this file. `token` is
+/// `http.token`.
 pub(super) fn authorize(
     headers: &HeaderMap,
     addresses: ConnectionAddresses,
@@ -151,7 +157,8 @@ pub(super) fn require_token(headers: &HeaderMap, token: &Secret) -> Result<(), R
 
 /// Whether the headers that a browser adds show that a page of another origin sent the request.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
-    // `none` means that the user made the request directly, and not a page. Clients other than browsers omit the header.
+    // `none` means that the user made the request directly, and not a page. Clients other than
+    // browsers omit the header.
     let site = header_value(headers, "sec-fetch-site").unwrap_or("none");
     if !["same-origin", "none"].contains(&site) {
         return true;
@@ -179,7 +186,8 @@ pub(super) async fn read_request<T: DeserializeOwned>(body: Incoming) -> Result<
     })
 }
 
-/// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's address.
+/// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's
+/// address.
 fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
     if let ParkedRequest::Skip { by, .. } = &mut request
         && by.trim().is_empty()
@@ -189,7 +197,8 @@ fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedReques
     request
 }
 
-/// Returns 400 for invalid input, 503 if a retry may succeed, and 409 for the classes of failure that a retry cannot resolve.
+/// Returns 400 for invalid input, 503 if a retry may succeed, and 409 for the classes of failure
+/// that a retry cannot resolve.
 pub(super) fn status_code_for(failure: &Failure) -> StatusCode {
     match failure.class() {
         FailureClass::Configuration => StatusCode::BAD_REQUEST,
@@ -228,7 +237,8 @@ mod tests {
         ConnectionAddresses { peer: peer.parse().unwrap(), local: "10.0.0.5".parse().unwrap() }
     }
 
-    /// Asserts the status code that `authorize` gives a request, with 200 for success. `token` is the relay's `http.token`.
+    /// Asserts the status code that `authorize` gives a request, with 200 for success. `token` is
+    /// the relay's `http.token`.
     #[track_caller]
     fn assert_status(
         headers: &[(&'static str, &'static str)],

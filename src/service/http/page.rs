@@ -1,8 +1,10 @@
-//! Serves the web UI: its static files, which are compiled into the binary, and the data that it polls from `/page.json`.
+//! Serves the web UI: its static files, which are compiled into the binary, and the data that it
+//! polls from `/page.json`.
 //!
-//! The data names events and their keys, so access is restricted. If `http.token` is configured, a request needs that
-//! token. Otherwise, its `Host` must be an IP address or an unqualified name, which public DNS cannot point at this
-//! machine. With any other name, another site could read the data through a visitor's browser (DNS rebinding).
+//! The data names events and their keys, so access is restricted. If `http.token` is configured, a
+//! request needs that token. Otherwise, its `Host` must be an IP address or an unqualified name,
+//! which public DNS cannot point at this machine. With any other name, another site could read the
+//! data through a visitor's browser (DNS rebinding).
 
 use std::net::IpAddr;
 
@@ -45,7 +47,8 @@ struct PageData {
     instances: Vec<InstanceStatus>,
     active: Option<ActiveStatus>,
     now: Timestamp,
-    /// The sequence number of the newest journal entry. The web UI sends it back as `?after=`, to get only newer ones.
+    /// The sequence number of the newest journal entry. The web UI sends it back as `?after=`, to
+    /// get only newer ones.
     last: u64,
     /// The relay's condition in one sentence, for the top of the page.
     headline: Headline,
@@ -61,7 +64,8 @@ struct PageData {
     /// The lines that `pgoutbox status` prints.
     lines: Vec<StatusLine>,
     unsettled_events: u64,
-    /// The number of events that were read and are still to be delivered, whether in memory or parked.
+    /// The number of events that were read and are still to be delivered, whether in memory or
+    /// parked.
     undelivered_events: u64,
     /// Whether more events than those may wait in the source, because the window has no room.
     window_at_limit: bool,
@@ -94,7 +98,8 @@ struct PageData {
     hour: Option<Vec<HourPoint>>,
 }
 
-/// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
+/// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events
+/// to retry or skip.
 #[derive(Serialize)]
 struct ParkedCause {
     text: String,
@@ -180,7 +185,8 @@ fn check_host(headers: &HeaderMap) -> Result<(), RequestError> {
     Err((StatusCode::FORBIDDEN, failure))
 }
 
-/// Whether `host` is an IP address or a name without a dot, neither of which an outsider can point at this machine.
+/// Whether `host` is an IP address or a name without a dot, neither of which an outsider can point
+/// at this machine.
 fn is_safe_from_dns_rebinding(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().trim_matches(['[', ']']);
@@ -193,12 +199,14 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let journal = &status.journal;
     let now = Timestamp::now();
     let snapshot = status.snapshot();
-    // While the web UI keeps polling, the journal samples more events, and the relay collects traffic statistics.
+    // While the web UI keeps polling, the journal samples more events, and the relay collects
+    // traffic statistics.
     journal.on_ui_poll();
 
     let query_parameter = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
     let after = query_parameter("after=").and_then(|number| number.parse().ok()).unwrap_or(0);
-    // This is read before the journal's entries, so that an entry that arrives in between is sent twice, not lost.
+    // This is read before the journal's entries, so that an entry that arrives in between is sent
+    // twice, not lost.
     let last = journal.last_number();
 
     let headline = Headline::of(&snapshot);
@@ -284,8 +292,9 @@ const MAX_SUMMARIZED_GAPS: usize = 10;
 /// How many causes of parked events the web UI lists. Further ones are only counted.
 const MAX_LISTED_CAUSES: usize = 20;
 
-/// Adds the held and parked events to the `waiting` count in each row of the UI's traffic table, because a sink stops counting an event
-/// once it is rejected. A row describes one destination, or the total of its sink if it names none.
+/// Adds the held and parked events to the `waiting` count in each row of the UI's traffic table,
+/// because a sink stops counting an event once it is rejected. A row describes one destination, or
+/// the total of its sink if it names none.
 fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
     for row in &mut rows {
         for obstacle in obstacles.iter().filter(|it| it.sink == row.sink) {
@@ -295,8 +304,9 @@ fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traf
                 .is_none_or(|destination| *destination == obstacle.destination);
             if row_includes_destination {
                 row.waiting += obstacle.events;
-                // `oldest` is the commit time of the row's oldest waiting event. The time at which the obstacle began serves as an estimate
-                // of its events' commit time.
+                // `oldest` is the commit time of the row's oldest waiting event. The time at which
+                // the obstacle began serves as an estimate of its events' commit
+                // time.
                 row.oldest =
                     Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }

@@ -1,5 +1,6 @@
-//! Handles `GET /parked/event?id=…`, which returns the parked events with that ID. The web UI shows them before the
-//! operator skips an event. The event's columns are included only if the configuration allows payloads over HTTP.
+//! Handles `GET /parked/event?id=…`, which returns the parked events with that ID. The web UI shows
+//! them before the operator skips an event. The event's columns are included only if the
+//! configuration allows payloads over HTTP.
 
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -44,8 +45,9 @@ async fn read_parked_events(
         })?;
         // Lookups run one at a time, because each opens a database connection.
         let _guard = endpoint.lookup_lock.lock().await;
-        // The event may still be held in memory, so `ParkedTable::open` first awaits this request, which makes the relay store such
-        // events. The relay gets a quarter of the time limit. The parking table is read even if the request fails.
+        // The event may still be held in memory, so `ParkedTable::open` first awaits this request,
+        // which makes the relay store such events. The relay gets a quarter of the time
+        // limit. The parking table is read even if the request fails.
         let refresh = async {
             drop(
                 timeout(LOOKUP_TIMEOUT / 4, status.requests.send_request(ParkedRequest::Refresh))

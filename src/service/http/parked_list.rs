@@ -1,7 +1,8 @@
-//! Handles `GET /parked/keys` and `GET /parked/events`, which page through this shard's parked events. They contain no payloads.
+//! Handles `GET /parked/keys` and `GET /parked/events`, which page through this shard's parked
+//! events. They contain no payloads.
 //!
-//! The events come from the store, and the times of their next retries from the running relay. Hashes are sent as strings,
-//! because JavaScript would round them.
+//! The events come from the store, and the times of their next retries from the running relay.
+//! Hashes are sent as strings, because JavaScript would round them.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -22,9 +23,11 @@ use crate::service::status::Status;
 
 const MAX_PAGE_ENTRIES: usize = 100;
 
-/// How long a listing waits for the relay to store its halted events. If that takes longer, a later listing has them.
+/// How long a listing waits for the relay to store its halted events. If that takes longer, a later
+/// listing has them.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// Each refresh makes the relay read all its parked keys, so clients that poll must not cause one every time.
+/// Each refresh makes the relay read all its parked keys, so clients that poll must not cause one
+/// every time.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One event in a response.
@@ -106,8 +109,9 @@ pub(super) async fn events(query: &str, endpoint: &EndpointState) -> Result<Valu
     Ok(json!({"events": events, "next": page.next}))
 }
 
-/// Asks the relay to copy its halted events to the store, which it does only on request. Without halted events, nothing is
-/// requested: during an outage, an open web UI would otherwise move the backlog from the source into the store.
+/// Asks the relay to copy its halted events to the store, which it does only on request. Without
+/// halted events, nothing is requested: during an outage, an open web UI would otherwise move the
+/// backlog from the source into the store.
 async fn store_halted_events(status: &Status, endpoint: &EndpointState) {
     if status.relay().halted_events.is_empty() {
         return;
@@ -122,7 +126,8 @@ async fn store_halted_events(status: &Status, endpoint: &EndpointState) {
     drop(timeout(REFRESH_TIMEOUT, status.requests.send_request(ParkedRequest::Refresh)).await);
 }
 
-/// Asks the relay when it retries `events`, except for those of paused sinks, which it does not retry.
+/// Asks the relay when it retries `events`, except for those of paused sinks, which it does not
+/// retry.
 async fn ask_for_retry_times(status: &Status, events: &[&ListedEvent]) -> RetryTimes {
     let paused = status.relay().paused;
     let mut places = Vec::new();

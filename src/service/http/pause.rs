@@ -1,5 +1,5 @@
-//! Handles `POST /pause` and `POST /resume`. Both only store the change, so a standby or any shard can serve them. The status
-//! shows when the change has taken effect.
+//! Handles `POST /pause` and `POST /resume`. Both only store the change, so a standby or any shard
+//! can serve them. The status shows when the change has taken effect.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ pub(super) async fn resume(body: ResumeBody, config: Arc<Config>) -> Result<Valu
     Ok(describe(&run_command(LOOKUP_TIMEOUT, command).await?))
 }
 
-/// Removes the `--shard` with which this process was started, because a pause applies to the whole set.
+/// Removes the `--shard` with which this process was started, because a pause applies to the whole
+/// set.
 fn for_all_shards(config: &Config) -> Config {
     Config { shard_flag: None, ..config.clone() }
 }

@@ -1,6 +1,8 @@
-//! Serves `/reload`. A POST requests a reload of the configuration, and a GET reports the latest attempt with its error.
+//! Serves `/reload`. A POST requests a reload of the configuration, and a GET reports the latest
+//! attempt with its error.
 //!
-//! A reload can take longer than a connection may last, so the POST only returns the number of the attempt to watch.
+//! A reload can take longer than a connection may last, so the POST only returns the number of the
+//! attempt to watch.
 
 use http_body_util::Full;
 use hyper::body::Bytes;

@@ -1,7 +1,9 @@
-//! Handles `POST /resend`, `POST /resend/cancel` and `GET /resend` with the code of `pgoutbox resend`.
+//! Handles `POST /resend`, `POST /resend/cancel` and `GET /resend` with the code of `pgoutbox
+//! resend`.
 //!
-//! Counting the events can outlast an HTTP connection, so a request runs in the background, and the client polls for its
-//! outcome. A request covers all shards, and a standby accepts it too, because each active relay finds the stored resend itself.
+//! Counting the events can outlast an HTTP connection, so a request runs in the background, and the
+//! client polls for its outcome. A request covers all shards, and a standby accepts it too, because
+//! each active relay finds the stored resend itself.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -28,7 +30,8 @@ use crate::service::status::Status;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const MAX_LISTED_DESTINATIONS: usize = 50;
 
-/// The options of `pgoutbox resend`, without the redirects, with which a client could divert payloads.
+/// The options of `pgoutbox resend`, without the redirects, with which a client could divert
+/// payloads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ResendBody {
@@ -40,7 +43,8 @@ pub(super) struct ResendBody {
     since: Option<String>,
     until: Option<String>,
     all: bool,
-    /// Whether to resend only the selected events, as `--only` does. By default, the later events of their keys are resent too, so that each key's newest event arrives last.
+    /// Whether to resend only the selected events, as `--only` does. By default, the later events
+    /// of their keys are resent too, so that each key's newest event arrives last.
     only: bool,
     rate: Option<NonZeroU32>,
     dry_run: bool,
@@ -106,7 +110,8 @@ impl ResendBody {
     }
 }
 
-/// Begins to count the selected events, and returns the request's number. Unless it is a dry run, the resend then starts.
+/// Begins to count the selected events, and returns the request's number. Unless it is a dry run,
+/// the resend then starts.
 pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value, Failure> {
     let is_dry_run = body.dry_run;
     let action = ResendAction::Plan { options: Box::new(body.into_options()?), is_dry_run };
@@ -154,17 +159,20 @@ pub(super) async fn cancel(body: CancelBody, endpoint: &EndpointState) -> Result
     }
 }
 
-/// Returns the latest request to this endpoint, and the progress of the latest resend, wherever that was requested.
+/// Returns the latest request to this endpoint, and the progress of the latest resend, wherever
+/// that was requested.
 pub(super) async fn progress(endpoint: &EndpointState) -> Result<Value, Failure> {
     let config = Arc::clone(&endpoint.status.borrow().config);
-    // The request is read first, so that one that has started never appears with the progress of an earlier resend.
+    // The request is read first, so that one that has started never appears with the progress of an
+    // earlier resend.
     let request = endpoint.resend_request.lock().clone();
     let _guard = endpoint.lookup_lock.lock().await;
     let resend = run(ResendAction::ReadProgress, config, LOOKUP_TIMEOUT).await?;
     Ok(json!({"request": request, "resend": resend}))
 }
 
-/// Makes a new request the latest one. Only one may count at a time, because counting can scan the whole outbox.
+/// Makes a new request the latest one. Only one may count at a time, because counting can scan the
+/// whole outbox.
 fn register_request(latest: &LatestResendRequest) -> Result<ResendRequestReport, Failure> {
     let mut latest = latest.lock();
     if latest.as_ref().is_some_and(is_counting) {

@@ -1,5 +1,6 @@
-//! Serves the runbooks to which the web UI links. They are compiled into the binary, so that the default `runbook_url`, which is a
-//! relative path, works as a link on a host without internet access.
+//! Serves the runbooks to which the web UI links. They are compiled into the binary, so that the
+//! default `runbook_url`, which is a relative path, works as a link on a host without internet
+//! access.
 
 /// Pairs each name with the text of that page in `docs/runbooks`.
 macro_rules! embed_pages {

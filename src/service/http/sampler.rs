@@ -30,7 +30,8 @@ pub(super) async fn sample_forever(endpoint: &EndpointState) {
     let mut totals = Totals::default();
     loop {
         ticks.tick().await;
-        // The status is a handle to the running relay, and a snapshot holds its values at one moment.
+        // The status is a handle to the running relay, and a snapshot holds its values at one
+        // moment.
         let status = endpoint.status.borrow().clone();
         let snapshot = status.snapshot();
         if let Some(point) = totals.advance(&status, &snapshot) {
@@ -44,7 +45,8 @@ pub(super) async fn sample_forever(endpoint: &EndpointState) {
 }
 
 impl Totals {
-    /// Updates the totals, and returns the statistics of the interval since the last sample, or `None` for the first.
+    /// Updates the totals, and returns the statistics of the interval since the last sample, or
+    /// `None` for the first.
     fn advance(&mut self, status: &Status, snapshot: &StatusSnapshot) -> Option<HourPoint> {
         let total_delivered = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
         let at = Timestamp::now();
@@ -62,7 +64,8 @@ impl Totals {
             seconds: at.seconds_since(previous.at),
             // A counter that has decreased was reset by a reload, so its whole value is new.
             delivered: self.delivered.checked_sub(previous.delivered).unwrap_or(self.delivered),
-            // These are the bytes of WAL that the slot retains, that the relay has not confirmed, and that it has not read yet.
+            // These are the bytes of WAL that the slot retains, that the relay has not confirmed,
+            // and that it has not read yet.
             kept: slot.and_then(|slot| slot.retained_wal_bytes),
             unconfirmed: confirmed_lag(&snapshot.relay, &snapshot.monitor),
             unread: snapshot.monitor.unread_wal_bytes,

@@ -1,4 +1,5 @@
-//! Tests the HTTP endpoint with raw requests over TCP. No relay runs: each test sets the status of a relay named `orders`.
+//! Tests the HTTP endpoint with raw requests over TCP. No relay runs: each test sets the status of
+//! a relay named `orders`.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -21,7 +22,8 @@ async fn start_server(state: State) -> (watch::Sender<RelayStatus>, TestServer) 
     (sender, server)
 }
 
-/// Starts an endpoint like [`start_server`], and also returns the receiver from which a relay takes operator requests.
+/// Starts an endpoint like [`start_server`], and also returns the receiver from which a relay takes
+/// operator requests.
 async fn start_server_with_requests(
     state: State,
 ) -> (watch::Sender<RelayStatus>, TestServer, RequestReceiver) {
@@ -38,7 +40,8 @@ async fn exchange(server: &TestServer, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut answer = Vec::new();
-    // A server that closes before it has read the whole request resets the connection, but its response has arrived.
+    // A server that closes before it has read the whole request resets the connection, but its
+    // response has arrived.
     drop(stream.read_to_end(&mut answer).await);
     String::from_utf8(answer).unwrap()
 }
@@ -75,8 +78,9 @@ async fn a_streaming_or_standby_relay_is_ready() {
 
 #[tokio::test]
 async fn a_relay_that_is_not_ready_reports_the_reason_and_the_fix() {
-    // The default state is `starting`. After the state and its fix, the response lists each current problem with its severity.
-    // Here the state itself is the only problem, so its reason appears twice.
+    // The default state is `starting`. After the state and its fix, the response lists each current
+    // problem with its severity. Here the state itself is the only problem, so its reason
+    // appears twice.
     let (state, server) = start_server(State::default()).await;
     assert_response(
         &get_path(&server, "/readyz").await,
@@ -120,12 +124,14 @@ async fn every_file_that_the_web_ui_references_is_served() {
     while let Some(path) = pending_paths.pop() {
         let (code, head, text) = get_path(&server, &path).await;
         assert_eq!(code, 200, "{path}");
-        // Each file has the content security policy, and no hard-coded address that would work only on the relay's own host.
+        // Each file has the content security policy, and no hard-coded address that would work only
+        // on the relay's own host.
         assert!(
             head.contains("default-src 'none'") && !text.contains("http://localhost"),
             "{path}"
         );
-        // Follow every quoted name of a script or style sheet. A browser does not load the types that JSDoc's `@import` names.
+        // Follow every quoted name of a script or style sheet. A browser does not load the types
+        // that JSDoc's `@import` names.
         let (folder, _file) = path.rsplit_once('/').unwrap();
         let lines = text.lines().filter(|line| !line.contains("@import"));
         let quoted = lines.flat_map(|line| line.split('"'));
@@ -137,7 +143,8 @@ async fn every_file_that_the_web_ui_references_is_served() {
         }
         fetched_files += 1;
     }
-    // The web UI has at least five files, so a lower count means that the references were not followed.
+    // The web UI has at least five files, so a lower count means that the references were not
+    // followed.
     assert!(fetched_files >= 5, "only {fetched_files}");
 }
 
@@ -203,7 +210,8 @@ async fn dropping_the_server_frees_its_port() {
     TcpListener::bind(address).await.expect("the port is still in use");
 }
 
-/// Sends `POST /parked` with this `Host` header, and returns the status code and the body of the response.
+/// Sends `POST /parked` with this `Host` header, and returns the status code and the body of the
+/// response.
 async fn post(server: &TestServer, host: &str, body: &str) -> (u16, String) {
     let head =
         format!("POST /parked HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n");
@@ -231,8 +239,9 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
     let answer = post(&server, "localhost:7432", skip).await;
     assert_eq!(answer, (200, "{\"events\":3,\"keys\":1}\n".to_owned()));
 
-    // These have a foreign host, an unknown request, an empty filter, and a body above the limit of 64 KiB.
-    // The fix for the first is to configure `http.token`, and for the third to select all events explicitly with `--all`.
+    // These have a foreign host, an unknown request, an empty filter, and a body above the limit of
+    // 64 KiB. The fix for the first is to configure `http.token`, and for the third to select
+    // all events explicitly with `--all`.
     for (host, body, code, expected_text) in [
         ("example.com", skip, 403, "http.token"),
         ("localhost", "{}", 400, "not supported by this version"),
@@ -248,7 +257,8 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
     let (code, head, _) = &get;
     assert!(*code == 405 && head.to_lowercase().contains("allow: post"), "{get:?}");
 
-    // The relay has received only the valid request, whose empty author (`by`) became the client's address.
+    // The relay has received only the valid request, whose empty author (`by`) became the client's
+    // address.
     drop(server);
     let (request, is_last) = relay.await.unwrap();
     let ParkedRequest::Skip { by, .. } = request else { panic!("{request:?}") };

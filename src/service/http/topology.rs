@@ -1,4 +1,5 @@
-//! Describes the configured path of events, from the tables through the routes to the sinks, which the web UI draws.
+//! Describes the configured path of events, from the tables through the routes to the sinks, which
+//! the web UI draws.
 
 use serde::Serialize;
 
@@ -13,7 +14,8 @@ const MAX_LISTED_VALUES: usize = 3;
 pub(super) struct Topology {
     /// The PostgreSQL database as `host:port/dbname`, without credentials.
     database: Option<String>,
-    /// The tables that are configured by name. The web UI adds those that match a pattern when their events appear.
+    /// The tables that are configured by name. The web UI adds those that match a pattern when
+    /// their events appear.
     tables: Vec<String>,
     routes: Vec<Route>,
     sinks: Vec<Sink>,

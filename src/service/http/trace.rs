@@ -1,7 +1,9 @@
-//! Handles `GET /trace?id=…` and `GET /trace?key=…`. Like `pgoutbox trace`, they report what happened to an event, or to
-//! the events of a key. The optional parameter `table` limits the search to one outbox table.
+//! Handles `GET /trace?id=…` and `GET /trace?key=…`. Like `pgoutbox trace`, they report what
+//! happened to an event, or to the events of a key. The optional parameter `table` limits the
+//! search to one outbox table.
 //!
-//! The response names events, so a request must pass `page::authorize`, like one for the web UI's data.
+//! The response names events, so a request must pass `page::authorize`, like one for the web UI's
+//! data.
 
 use std::time::Duration;
 
@@ -22,7 +24,8 @@ use crate::relay::report::state::State;
 
 pub(super) const PATH: &str = "/trace";
 
-/// The time limit of a database lookup. It is below that of the HTTP connection, so that the client gets the error.
+/// The time limit of a database lookup. It is below that of the HTTP connection, so that the client
+/// gets the error.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long to wait for the relay to report which events it has in memory.
@@ -40,7 +43,8 @@ async fn trace_events(
     endpoint: &EndpointState,
 ) -> Result<Vec<TracedEvent>, RequestError> {
     page::authorize(&request.headers, endpoint)?;
-    // This handle to the running relay has its configuration, its state and its channel for requests.
+    // This handle to the running relay has its configuration, its state and its channel for
+    // requests.
     let status = &endpoint.status.borrow().clone();
     let with_status_code = |failure: Failure| (status_code_for(&failure), failure);
     let Some(config) = status.config.postgres() else {
@@ -58,7 +62,8 @@ async fn trace_events(
         }
     };
 
-    // This asks the relay for the matching events in its memory. It gives `None` if the relay is inactive or fails to answer.
+    // This asks the relay for the matching events in its memory. It gives `None` if the relay is
+    // inactive or fails to answer.
     let locate_in_memory = |filter| async move {
         let is_active =
             !matches!(status.relay().state, State::Standby { .. } | State::Starting { .. });

@@ -26,7 +26,8 @@ pub struct AlertStatus {
     /// When the alert became pending or started firing. It is `None` for an inactive alert.
     pub since: Option<Timestamp>,
     pub labels: BTreeMap<String, String>,
-    /// One line that says what is wrong. Like `description` and `fix`, it is `None` unless the alert is firing.
+    /// One line that says what is wrong. Like `description` and `fix`, it is `None` unless the
+    /// alert is firing.
     pub summary: Option<String>,
     /// The summary, followed by details about its cause.
     pub description: Option<String>,

@@ -1,4 +1,5 @@
-//! Builds the one list of what needs attention in a relay. `pgoutbox status` and the web UI are the *views* that render this list, and alerts are worded from its [`Problem`]s.
+//! Builds the one list of what needs attention in a relay. `pgoutbox status` and the web UI are the
+//! *views* that render this list, and alerts are worded from its [`Problem`]s.
 //!
 //! Each failure belongs to exactly one entry, which states its error and its fix. Any other part
 //! of the status that has [the same failure](ReportedFailure::is_same_as) becomes a consequence of
@@ -45,7 +46,8 @@ pub struct Attention {
     pub alerts: Vec<String>,
     pub runbook: Option<String>,
     pub consequences: Vec<Consequence>,
-    /// The name of the active instance, if the entry comes from its report. It is `None` for this instance's own entries.
+    /// The name of the active instance, if the entry comes from its report. It is `None` for this
+    /// instance's own entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
     /// The failures that belong to this entry.

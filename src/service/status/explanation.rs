@@ -1,6 +1,6 @@
-//! Composes the text of a firing alert from two parts. The *symptom* describes the metric's value, such as a growing lag,
-//! and comes from the [`MetricDefinition`]. The *cause*, such as an unreachable broker, and its fix come from the
-//! [`Diagnosis`] of the relay's current problems.
+//! Composes the text of a firing alert from two parts. The *symptom* describes the metric's value,
+//! such as a growing lag, and comes from the [`MetricDefinition`]. The *cause*, such as an
+//! unreachable broker, and its fix come from the [`Diagnosis`] of the relay's current problems.
 
 use super::figures::MetricDefinition;
 use super::problem::{Diagnosis, Problem, ProblemKind};
@@ -53,8 +53,8 @@ impl Explanation {
         self
     }
 
-    /// Takes the headline and the fix from the first advice, which is a cause with its fix, and lists the other causes as
-    /// details. Returns `None` for an empty list.
+    /// Takes the headline and the fix from the first advice, which is a cause with its fix, and
+    /// lists the other causes as details. Returns `None` for an empty list.
     pub(super) fn from_advice_list(advice: Vec<Advice>) -> Option<Self> {
         let mut advice = advice.into_iter();
         let first = advice.next()?;
@@ -63,7 +63,8 @@ impl Explanation {
 }
 
 impl Readings {
-    /// Describes an alert on `metric`, beginning with its most likely cause. It states each error once.
+    /// Describes an alert on `metric`, beginning with its most likely cause. It states each error
+    /// once.
     pub fn explain(&self, metric: M) -> Explanation {
         self.combine(metric, self.causes_of(metric), self.symptom_of(metric))
     }
@@ -164,8 +165,9 @@ fn lead_with_cause(metric: M, cause: Problem, symptom: Option<Explanation>) -> E
     Explanation { headline, details, fix: Some(fix), failures, statements }
 }
 
-/// Whether a problem of this kind already states the symptom of `metric` in its own words. For example, the text of a
-/// `CatchUp`, the delivery of parked events after a recovery, already says how many events are parked.
+/// Whether a problem of this kind already states the symptom of `metric` in its own words. For
+/// example, the text of a `CatchUp`, the delivery of parked events after a recovery, already says
+/// how many events are parked.
 fn paraphrases_symptom(kind: ProblemKind, metric: M) -> bool {
     matches!(
         (kind, metric),

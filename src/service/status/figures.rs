@@ -1,18 +1,23 @@
-//! Defines the metrics that alert rules can check. Each has one [`MetricDefinition`], which supplies the value for its
-//! Prometheus gauge and for the rules, the text of its alerts, and their possible causes. All of these are computed from
-//! [`Readings`].
+//! Defines the metrics that alert rules can check. Each has one [`MetricDefinition`], which
+//! supplies the value for its Prometheus gauge and for the rules, the text of its alerts, and their
+//! possible causes. All of these are computed from [`Readings`].
 //!
 //! The definitions in the submodules share the following:
 //!
-//! - A value of `None` means unknown, and neither fires nor resolves an alert. [`one_if`] converts a condition to 1 or 0.
+//! - A value of `None` means unknown, and neither fires nor resolves an alert. [`one_if`] converts
+//!   a condition to 1 or 0.
 //! - [`Readings::sample`] is the monitor's latest report, unless that is missing or outdated.
 //! - [`measured_value`] gives the rules the value unchanged.
-//! - [`no_symptom`] is for an alert that its cause describes fully, and [`explain_delay`] adds the oldest unsettled event to a headline.
-//! - `Relation::new` takes an alert's possible causes and its effect. Constants such as [`Relation::DELAY`] are the relations that several metrics share, and [`LatentCauses`] says where to look if none of those causes is present.
+//! - [`no_symptom`] is for an alert that its cause describes fully, and [`explain_delay`] adds the
+//!   oldest unsettled event to a headline.
+//! - `Relation::new` takes an alert's possible causes and its effect. Constants such as
+//!   [`Relation::DELAY`] are the relations that several metrics share, and [`LatentCauses`] says
+//!   where to look if none of those causes is present.
 
 // Relates an alert to the problems that can cause it.
 mod relation;
-// The next three modules define the metrics of the relay itself, of its replication slot, and of the outbox and schedule tables.
+// The next three modules define the metrics of the relay itself, of its replication slot, and of
+// the outbox and schedule tables.
 mod relay;
 mod slot;
 mod tables;
@@ -25,13 +30,16 @@ use crate::routing::Destination;
 
 /// How one alert metric is measured and explained.
 pub(super) struct MetricDefinition {
-    /// Measures the metric, as its gauge shows it. Returns `None` if it is unknown or does not apply.
+    /// Measures the metric, as its gauge shows it. Returns `None` if it is unknown or does not
+    /// apply.
     pub(super) value: fn(&Readings) -> Option<f64>,
-    /// Converts the measured value into the one that alert rules check. An alert cannot resolve while its value is `None`, so
-    /// this usually substitutes a healthy value where the metric does not apply, such as a lag of 0 for a missing slot.
+    /// Converts the measured value into the one that alert rules check. An alert cannot resolve
+    /// while its value is `None`, so this usually substitutes a healthy value where the metric
+    /// does not apply, such as a lag of 0 for a missing slot.
     value_for_rules: fn(&Readings, Option<f64>) -> Option<f64>,
-    /// Describes an alert, given the formatted value. Returns `None` if the description of its cause is enough, or if a rule
-    /// fires on a healthy value, such as a window that is not full.
+    /// Describes an alert, given the formatted value. Returns `None` if the description of its
+    /// cause is enough, or if a rule fires on a healthy value, such as a window that is not
+    /// full.
     pub(super) symptom: fn(&Readings, &str) -> Option<Explanation>,
     /// The problems that can cause an alert on this metric, and the alert's effect on delivery.
     pub(super) relation: Relation,
@@ -96,7 +104,8 @@ impl MetricDefinition {
 }
 
 impl Readings {
-    /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if there is no limit to reach.
+    /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if
+    /// there is no limit to reach.
     pub fn rule_value(&self, metric: M) -> Option<f64> {
         if self.is_delay_expected && measures_only_delay(metric) {
             return Some(0.0);
@@ -106,9 +115,9 @@ impl Readings {
         (definition.value_for_rules)(self, measured)
     }
 
-    /// Whether it is too early for a healthy value to resolve a firing alert. A relay that is stopping or has just started can
-    /// look healthy although the fault persists. `predates_reload` says whether the alert began before the last configuration
-    /// reload.
+    /// Whether it is too early for a healthy value to resolve a firing alert. A relay that is
+    /// stopping or has just started can look healthy although the fault persists.
+    /// `predates_reload` says whether the alert began before the last configuration reload.
     pub fn is_provisional(&self, metric: M, predates_reload: bool) -> bool {
         match metric {
             // The list is empty until the relay has reported its sinks.
@@ -116,12 +125,14 @@ impl Readings {
             // A relay that is starting may not have read the pauses yet.
             M::IndefinitePauseSeconds => matches!(self.relay.state, State::Starting { .. }),
             M::Halted => {
-                // The default is the initial `Starting` state, in which the relay has not yet had the chance to halt again.
+                // The default is the initial `Starting` state, in which the relay has not yet had
+                // the chance to halt again.
                 let has_just_started = self.relay.state == State::default();
                 matches!(self.relay.state, State::Stopping { .. }) || has_just_started
             }
-            // A reload starts a new relay, in which these metrics begin at zero even if a sink is still broken. So they cannot resolve
-            // an alert from before the reload while that relay is warming up, that is, has run too briefly to notice the fault.
+            // A reload starts a new relay, in which these metrics begin at zero even if a sink is
+            // still broken. So they cannot resolve an alert from before the reload
+            // while that relay is warming up, that is, has run too briefly to notice the fault.
             M::WindowEvents
             | M::WindowBytes
             | M::WindowFull
@@ -136,8 +147,8 @@ impl Readings {
     }
 }
 
-/// Whether `metric` says only that events are late, as they must be while every sink is paused. A metric of WAL, disk space or
-/// the parking limits does not belong here.
+/// Whether `metric` says only that events are late, as they must be while every sink is paused. A
+/// metric of WAL, disk space or the parking limits does not belong here.
 fn measures_only_delay(metric: M) -> bool {
     matches!(
         metric,
@@ -162,7 +173,8 @@ fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
     None
 }
 
-/// Describes a delay. The details name the oldest unsettled event (`blocked_by`), which holds back the confirmed position.
+/// Describes a delay. The details name the oldest unsettled event (`blocked_by`), which holds back
+/// the confirmed position.
 fn explain_delay(readings: &Readings, headline: String) -> Explanation {
     Explanation::new(headline)
         .with_details(readings.relay.blocked_by.as_ref().map(describe_oldest_event))

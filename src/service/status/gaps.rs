@@ -16,7 +16,8 @@ use crate::primitives::unit::counted;
 /// The monitor stops counting a gap's rows at this number.
 const MAX_COUNTED_ROWS: u64 = 100_000;
 
-/// A list of gaps in order of urgency: first those that need an operator, then those of the slot, then the largest.
+/// A list of gaps in order of urgency: first those that need an operator, then those of the slot,
+/// then the largest.
 #[derive(Debug)]
 pub struct RankedGaps<'a>(Vec<&'a TableGap>);
 
@@ -40,7 +41,8 @@ impl<'a> RankedGaps<'a> {
         ranked
     }
 
-    /// Ranks the gaps, without those that a running backfill is closing. A backfill is taken to close every gap that needs no operator.
+    /// Ranks the gaps, without those that a running backfill is closing. A backfill is taken to
+    /// close every gap that needs no operator.
     pub fn outside_backfill(monitor: &'a SlotReport) -> Self {
         if monitor.backfill.is_some() {
             Self::needing_operator(&monitor.gaps)
@@ -53,7 +55,8 @@ impl<'a> RankedGaps<'a> {
         self.0.len() as u64
     }
 
-    /// Returns a lower bound of the unprocessed rows, or `None` if there are gaps and none could be counted.
+    /// Returns a lower bound of the unprocessed rows, or `None` if there are gaps and none could be
+    /// counted.
     pub fn rows(&self) -> Option<u64> {
         if self.0.is_empty() {
             return Some(0);

@@ -1,8 +1,10 @@
-//! Builds the gauges of `/metrics` from the relay's status and from the report of the monitor. The gauges are created for each scrape, so ages are current. A value of `None` means unknown, and its
-//! gauge is then omitted from the response.
+//! Builds the gauges of `/metrics` from the relay's status and from the report of the monitor. The
+//! gauges are created for each scrape, so ages are current. A value of `None` means unknown, and
+//! its gauge is then omitted from the response.
 //!
 //! The gauge of an alert metric takes its value from the same [`MetricDefinition`] as the rules.
-//! `one_if` converts a condition to a known value of 1 or 0. In a report, `looked_at` is the time of the last successful sample.
+//! `one_if` converts a condition to a known value of 1 or 0. In a report, `looked_at` is the time
+//! of the last successful sample.
 
 use prometheus::{Error, GaugeVec, Opts};
 
@@ -172,7 +174,8 @@ fn slot_gauges(monitor: &SlotReport) -> Gauges {
     let wal_status = |name| (name, one_if(slot.wal_status.as_deref() == Some(name)));
     let has_sample = monitor.lag.looked_at.is_some();
     let statuses = if has_sample { WAL_STATUSES.map(wal_status).to_vec() } else { Vec::new() };
-    // `decoding` maps the counters of `pg_stat_replication_slots` to their values, if they are known.
+    // `decoding` maps the counters of `pg_stat_replication_slots` to their values, if they are
+    // known.
     let decoding = slot.decoding.iter().flatten();
     let decoding = decoding.map(|(counter, value)| (counter.as_str(), to_f64(Some(*value))));
     let sampled_flag = |is_set: bool| if has_sample { one_if(is_set) } else { None };
@@ -253,7 +256,8 @@ fn server_gauges(monitor: &SlotReport) -> Gauges {
     ]
 }
 
-/// Builds the gauges of gaps and backfills. They have no label per table, since there may be thousands of tables.
+/// Builds the gauges of gaps and backfills. They have no label per table, since there may be
+/// thousands of tables.
 fn gap_gauges(monitor: &SlotReport) -> Gauges {
     // `RankedGaps` is used here only to add up the rows of all gaps.
     let gaps = RankedGaps::all(&monitor.gaps);
@@ -295,10 +299,12 @@ fn schedule_gauges(schedules: &[ScheduleStatus]) -> Gauges {
 
 fn receipt_gauges(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
-    // The audit has checked the rows before `accounted_until`, and those before the receipt horizon need no check. So all rows up to
-    // the later of the two times are accounted for. If only one time is known, `max` returns it, because `None` sorts first.
+    // The audit has checked the rows before `accounted_until`, and those before the receipt horizon
+    // need no check. So all rows up to the later of the two times are accounted for. If only
+    // one time is known, `max` returns it, because `None` sorts first.
     let accounted_until = receipts.and_then(|status| status.accounted_until.max(status.horizon));
-    // Each loss of receipts is recorded as one exemption, which excuses the affected rows from the audit.
+    // Each loss of receipts is recorded as one exemption, which excuses the affected rows from the
+    // audit.
     let exemptions = |cause: LossCause| {
         Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
     };
@@ -329,7 +335,8 @@ fn gauge(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> 
     Ok(gauge)
 }
 
-/// Creates a gauge with one label. `values` pairs each value of that label with the gauge's value, if that is known.
+/// Creates a gauge with one label. `values` pairs each value of that label with the gauge's value,
+/// if that is known.
 fn labeled_gauge<'a>(
     name: &str,
     help: &str,

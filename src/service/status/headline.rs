@@ -1,5 +1,5 @@
-//! Computes two summaries for the web UI: the relay's condition in one sentence, and how close the WAL that its slot
-//! retains is to a limit.
+//! Computes two summaries for the web UI: the relay's condition in one sentence, and how close the
+//! WAL that its slot retains is to a limit.
 
 use serde::Serialize;
 
@@ -68,7 +68,8 @@ pub struct WalUsage {
 }
 
 impl WalUsage {
-    /// Returns the usage relative to the limit that will be reached first, or `None` if the usage or both limits are unknown.
+    /// Returns the usage relative to the limit that will be reached first, or `None` if the usage
+    /// or both limits are unknown.
     pub fn of(monitor: &SlotReport) -> Option<Self> {
         let slot = monitor.slot.as_ref()?;
         let retained = slot.retained_wal_bytes?;
@@ -100,8 +101,9 @@ mod tests {
             let report = SlotReport { slot: Some(slot), free_bytes, ..SlotReport::default() };
             WalUsage::of(&report).map(|it| (it.kept, it.limit, it.by))
         };
-        // The slot always retains 10 bytes. The limit is those 10 plus the smaller of `safe_wal_size` and the volume's free bytes,
-        // where a negative `safe_wal_size` counts as 0.
+        // The slot always retains 10 bytes. The limit is those 10 plus the smaller of
+        // `safe_wal_size` and the volume's free bytes, where a negative `safe_wal_size`
+        // counts as 0.
         assert_eq!(usage(slot(10, None), None), None);
         assert_eq!(usage(slot(10, Some(90)), None), Some((10, 100, "max_slot_wal_keep_size")));
         assert_eq!(usage(slot(10, Some(-5)), Some(7)), Some((10, 10, "max_slot_wal_keep_size")));

@@ -1,4 +1,5 @@
-//! Defines one line of a report about a relay or an event. Commands print such lines, and the web UI displays them.
+//! Defines one line of a report about a relay or an event. Commands print such lines, and the web
+//! UI displays them.
 
 use serde::Serialize;
 
@@ -7,7 +8,8 @@ use crate::relay::report::journal::Tone;
 /// A line with two columns: a short label, such as `lag`, and its text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StatusLine {
-    /// The subject of the line. An empty label leaves its column blank, whereas with `None` the text starts at the margin.
+    /// The subject of the line. An empty label leaves its column blank, whereas with `None` the
+    /// text starts at the margin.
     pub label: Option<&'static str>,
     pub text: String,
     /// The severity, which determines the color of the text.

@@ -1,4 +1,5 @@
-//! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
+//! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without
+//! any I/O.
 //!
 //! Each line has a label, a text and a [`Tone`].
 //! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
@@ -30,7 +31,8 @@ use crate::routing::Destination;
 pub use short::{ShortView, short_status_lines};
 pub use slot::slot_summary;
 
-/// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
+/// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier
+/// status.
 pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
     let mut lines = opening_lines(status);
     // `Section::Warnings` is left out here, because `slot::lines` adds the warnings below.
@@ -157,7 +159,8 @@ fn omitted_line(status: &StatusSnapshot, section: Section) -> Option<StatusLine>
     }
 }
 
-/// Describes the problems of a set of shards: shards that are not running, and an unfinished reshard.
+/// Describes the problems of a set of shards: shards that are not running, and an unfinished
+/// reshard.
 pub fn shard_set_lines(set: &SetStatus) -> Vec<StatusLine> {
     let problems =
         [(set.inactive_shards_advice(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
@@ -191,7 +194,8 @@ fn resend_line(resend: &OpenResend, relay: &RelayStatus) -> StatusLine {
 }
 
 fn receipt_lines(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
-    // If the audit has found rows without a receipt ("unaccounted" rows), that is already listed as a problem, and replaces the summary.
+    // If the audit has found rows without a receipt ("unaccounted" rows), that is already listed as
+    // a problem, and replaces the summary.
     let summary = if status.unaccounted_rows_advice().is_none() { status.summary() } else { None };
     summary
         .into_iter()
@@ -237,12 +241,14 @@ fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
     )
 }
 
-/// Returns a note that everything up to the monitor's last sample is delivered, or `None` if events may remain.
-/// An operator who has stopped the application waits for this note to know that its last events have been delivered.
+/// Returns a note that everything up to the monitor's last sample is delivered, or `None` if events
+/// may remain. An operator who has stopped the application waits for this note to know that its
+/// last events have been delivered.
 fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let parked = &relay.parked;
-    // `waiting` counts the events that are held in memory, and an obstacle is a destination that rejects events.
+    // `waiting` counts the events that are held in memory, and an obstacle is a destination that
+    // rejects events.
     let has_parked = parked.events > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
     if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
         return None;
@@ -250,10 +256,12 @@ fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
 
     let wal_end = monitor.wal_position;
     let is_caught_up = match monitor.unsent_events {
-        // A polling relay is caught up if it has no unprocessed rows. Its state must be `Streaming`, which also stands for active polling,
-        // because only the active instance knows whether events are parked.
+        // A polling relay is caught up if it has no unprocessed rows. Its state must be
+        // `Streaming`, which also stands for active polling, because only the active
+        // instance knows whether events are parked.
         Some(rows) => rows == 0 && matches!(relay.state, State::Streaming),
-        // A relay that reads the WAL has no row count, and must have confirmed the sampled end of the WAL. Zero means that it is unknown.
+        // A relay that reads the WAL has no row count, and must have confirmed the sampled end of
+        // the WAL. Zero means that it is unknown.
         None => Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn(),
     };
     let sample_time = monitor.lag.looked_at?.format_time_of_day();
@@ -266,13 +274,15 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
     let Some(oldest) = &relay.blocked_by else { return StatusLine::new(label, "nothing") };
     let event = &oldest.event;
     let sink = &oldest.sink;
-    // The sink and the destination are empty if routing has not determined them, as for an event that matches no route.
+    // The sink and the destination are empty if routing has not determined them, as for an event
+    // that matches no route.
     let target = match (sink.as_str(), Destination::label(&oldest.destination)) {
         ("", "") => String::new(),
         (sink, "") => format!(" for sink `{sink}`"),
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
     };
-    // `reason` says why the event cannot be delivered. Without one, the event is merely waiting for its acknowledgement.
+    // `reason` says why the event cannot be delivered. Without one, the event is merely waiting for
+    // its acknowledgement.
     match &oldest.reason {
         Some(_) if relay.is_paused(sink) => {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is paused"))
@@ -309,7 +319,8 @@ fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
         (false, false) => ("not connected, blocked", Tone::Bad),
     };
 
-    // A destination of `None` stands for the whole sink. While the whole sink is down, its open breakers are not worth a note.
+    // A destination of `None` stands for the whole sink. While the whole sink is down, its open
+    // breakers are not worth a note.
     let breaker_note = |destination: Option<&str>| {
         let is_open = sink.outage().is_none()
             && open_breakers.iter().any(|breaker| breaker.destination.as_deref() == destination);
@@ -347,7 +358,8 @@ fn last_error_line(relay: &RelayStatus) -> Option<StatusLine> {
     Some(StatusLine::new("last error", text))
 }
 
-/// Formats a rate with one decimal, as in `0.4/s`, or with none if it rounds to 100 or more, as in `1234/s`.
+/// Formats a rate with one decimal, as in `0.4/s`, or with none if it rounds to 100 or more, as in
+/// `1234/s`.
 fn show_rate(per_second: f64) -> String {
     let digits = if per_second < 99.95 { 1 } else { 0 };
     format!("{per_second:.digits$}/s")

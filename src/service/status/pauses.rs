@@ -1,5 +1,6 @@
-//! Separates what an operator's pause explains from the rest of a relay's status, so that alert rules can ignore it.
-//! The rules about WAL, disk space, the parking limits and halts must not use this module, because a pause does not make them harmless.
+//! Separates what an operator's pause explains from the rest of a relay's status, so that alert
+//! rules can ignore it. The rules about WAL, disk space, the parking limits and halts must not use
+//! this module, because a pause does not make them harmless.
 
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus};
@@ -27,7 +28,8 @@ pub(super) fn unpaused_events(relay: &RelayStatus) -> u64 {
     relay.undelivered().saturating_sub(paused_events(relay))
 }
 
-/// Returns the status of the held and parked events, without those that a pause explains. Its size in bytes still includes them.
+/// Returns the status of the held and parked events, without those that a pause explains. Its size
+/// in bytes still includes them.
 pub(super) fn parked_without_pauses(relay: &RelayStatus) -> ParkedStatus {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !is_explained_by_pause(relay, obstacle));
@@ -35,8 +37,8 @@ pub(super) fn parked_without_pauses(relay: &RelayStatus) -> ParkedStatus {
         return parked;
     }
 
-    // The remaining obstacles are added up. Subtracting the others from the totals could leave a remainder while events are
-    // being stored or removed, which would fire an alert.
+    // The remaining obstacles are added up. Subtracting the others from the totals could leave a
+    // remainder while events are being stored or removed, which would fire an alert.
     parked.events = 0;
     parked.keys = 0;
     parked.waiting = 0;
@@ -53,7 +55,8 @@ pub(super) fn parked_without_pauses(relay: &RelayStatus) -> ParkedStatus {
     parked
 }
 
-/// Whether the obstacle's sink is paused, or is receiving the backlog of a pause. Without the latter, each resume would fire an alert.
+/// Whether the obstacle's sink is paused, or is receiving the backlog of a pause. Without the
+/// latter, each resume would fire an alert.
 fn is_explained_by_pause(relay: &RelayStatus, obstacle: &ObstacleStatus) -> bool {
     let is_sink_working =
         relay.sinks.iter().any(|sink| sink.name == obstacle.sink && sink.outage().is_none());

@@ -157,8 +157,8 @@ pub struct Problem {
     pub detail: Option<String>,
     /// The names of the firing alerts that this problem causes.
     pub alerts: Vec<String>,
-    /// The page that explains the problem, if there is one. It is a path in the repository, such as `docs/runbooks/parked.md`,
-    /// unless the configuration gives a URL.
+    /// The page that explains the problem, if there is one. It is a path in the repository, such
+    /// as `docs/runbooks/parked.md`, unless the configuration gives a URL.
     pub runbook: Option<String>,
     /// The failures whose errors the cause or the detail states.
     #[serde(skip)]
@@ -173,11 +173,14 @@ type ProblemKey = (ProblemKind, Option<String>);
 pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
 
 impl ProblemTracker {
-    /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
+    /// Returns the problems in `status`, the most severe first. A problem that persists keeps its
+    /// earliest start time.
     pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
-        // The diagnosis finds the problems that the relay's status and the latest sample of the database show directly.
+        // The diagnosis finds the problems that the relay's status and the latest sample of the
+        // database show directly.
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor, status.reload);
-        // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
+        // Each firing alert is attached to the problem that causes it, or else becomes a problem of
+        // its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention_problem(status));
         problems.extend(causes::worse_instance(status));
@@ -236,7 +239,8 @@ impl Problem {
         has_error_in_detail.then_some(self.cause.as_str())
     }
 
-    /// Links the problem to the configured runbook for its kind. A problem of the kind `Alert` keeps its alert's runbook.
+    /// Links the problem to the configured runbook for its kind. A problem of the kind `Alert`
+    /// keeps its alert's runbook.
     pub(super) fn link_runbook(&mut self, alerts: &AlertsConfig) {
         if let Some(metric) = self.kind.runbook_metric() {
             self.runbook = alerts.runbook_of(metric);
@@ -248,8 +252,8 @@ impl Problem {
         tone_of(self.severity)
     }
 
-    /// Converts the problem into a finding of `pgoutbox check`. That is at most a warning, because the command's exit code
-    /// only says whether a relay can start.
+    /// Converts the problem into a finding of `pgoutbox check`. That is at most a warning, because
+    /// the command's exit code only says whether a relay can start.
     pub fn finding(&self) -> Finding {
         let subject = "running relay";
         let Self { cause, effect, .. } = self;

@@ -1,7 +1,8 @@
 //! Defines [`Readings`], the snapshot from which alert metrics and gauges are computed.
 //!
 //! It combines the relay's status with the report of the monitor. The task that
-//! evaluates the alerts also keeps a [`History`], for the values that need a comparison with earlier snapshots.
+//! evaluates the alerts also keeps a [`History`], for the values that need a comparison with
+//! earlier snapshots.
 
 use std::collections::VecDeque;
 
@@ -15,14 +16,17 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// How long a relay counts as warming up after it first becomes active. After a reload, its delivery metrics look healthy until a faulty
-/// sink has reported its fault again, which happens within this time. Meanwhile, those metrics must not resolve a firing alert.
+/// How long a relay counts as warming up after it first becomes active. After a reload, its
+/// delivery metrics look healthy until a faulty sink has reported its fault again, which happens
+/// within this time. Meanwhile, those metrics must not resolve a firing alert.
 const WARM_UP_SECONDS: f64 = 30.0;
 
-/// How long delays are still expected after every sink was paused. The rules in `deploy/prometheus` use the same duration.
+/// How long delays are still expected after every sink was paused. The rules in `deploy/prometheus`
+/// use the same duration.
 const RESUME_GRACE_SECONDS: f64 = 60.0;
 
-/// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.
+/// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock
+/// `time` is for display.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub instant: Instant,
@@ -49,7 +53,8 @@ pub struct Readings {
     pub seconds_since_delivery: f64,
     /// How long the confirmed position has stood still although there is WAL past it.
     pub seconds_since_confirm: f64,
-    /// The delivery failures of the last minute by sink and reason, the most frequent first. Paused sinks are left out.
+    /// The delivery failures of the last minute by sink and reason, the most frequent first.
+    /// Paused sinks are left out.
     pub failures: Vec<FailureCount>,
 }
 
@@ -60,17 +65,19 @@ pub struct History {
     first_active_at: Option<Moment>,
     /// The last time at which every sink was paused.
     fully_paused_at: Option<Moment>,
-    /// The number of delivered events, and since when it has been unchanged. It is `None` while no event waits.
+    /// The number of delivered events, and since when it has been unchanged. It is `None` while no
+    /// event waits.
     delivered: Option<(u64, Moment)>,
-    /// The confirmed position, and since when it has been unchanged. It is `None` while it is not expected to advance.
+    /// The confirmed position, and since when it has been unchanged. It is `None` while it is not
+    /// expected to advance.
     confirmed: Option<(Lsn, Moment)>,
     /// The cumulative failure counts at each reading of about the last minute, oldest first.
     failures: VecDeque<(Moment, Vec<FailureCount>)>,
 }
 
 impl Readings {
-    /// The monitor's latest report. It is `None` before the first sample, and while the monitor fails, because its last
-    /// sample may be long out of date.
+    /// The monitor's latest report. It is `None` before the first sample, and while the monitor
+    /// fails, because its last sample may be long out of date.
     pub(super) fn sample(&self) -> Option<&SlotReport> {
         // `looked_at` is the time of the last successful sample.
         let lag = &self.monitor.lag;
@@ -94,8 +101,9 @@ impl Moment {
 }
 
 impl History {
-    /// Returns the readings at `now`, and remembers what the next call needs. `is_active` says whether the relay holds
-    /// the slot, and `failures` has the cumulative counts since the relay started.
+    /// Returns the readings at `now`, and remembers what the next call needs. `is_active` says
+    /// whether the relay holds the slot, and `failures` has the cumulative counts since the
+    /// relay started.
     pub fn take_readings(
         &mut self,
         relay: RelayStatus,
@@ -105,7 +113,8 @@ impl History {
         now: Moment,
     ) -> Readings {
         let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
-        // The time since a delivery counts only while events wait. Passing `None` to `seconds_unchanged` resets it.
+        // The time since a delivery counts only while events wait. Passing `None` to
+        // `seconds_unchanged` resets it.
         let delivered = (unpaused_events(&relay) > 0).then_some(delivered);
 
         // A relay on standby has no position of its own.
@@ -121,7 +130,8 @@ impl History {
         }
         let has_just_started =
             self.first_active_at.is_none_or(|at| now.seconds_since(at) < WARM_UP_SECONDS);
-        // A streaming or standby relay without undelivered events has no delivery that could still fail, so it needs no warm-up.
+        // A streaming or standby relay without undelivered events has no delivery that could still
+        // fail, so it needs no warm-up.
         let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
 
         if relay.is_every_sink_paused() {
@@ -146,7 +156,8 @@ impl History {
         }
     }
 
-    /// Records the cumulative `counts`, and returns their increases over the last minute, the largest first.
+    /// Records the cumulative `counts`, and returns their increases over the last minute, the
+    /// largest first.
     fn failures_of_last_minute(
         &mut self,
         counts: Vec<FailureCount>,
@@ -173,8 +184,8 @@ impl History {
     }
 }
 
-/// Returns for how many seconds `value` has been the same, or 0 if it is `None`. It also updates `last_change`, which
-/// holds the previous value and the moment at which that first appeared.
+/// Returns for how many seconds `value` has been the same, or 0 if it is `None`. It also updates
+/// `last_change`, which holds the previous value and the moment at which that first appeared.
 fn seconds_unchanged<T: PartialEq>(
     last_change: &mut Option<(T, Moment)>,
     value: Option<T>,

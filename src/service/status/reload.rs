@@ -1,7 +1,8 @@
-//! Tracks the attempts to reload the configuration. The service records them, and the HTTP endpoint requests and reports them.
+//! Tracks the attempts to reload the configuration. The service records them, and the HTTP endpoint
+//! requests and reports them.
 //!
-//! `/status` is public, so [`ReloadStatus`] reveals nothing of the file's content. An error can quote the file, so only
-//! `GET /reload` returns it, in a [`ReloadReport`].
+//! `/status` is public, so [`ReloadStatus`] reveals nothing of the file's content. An error can
+//! quote the file, so only `GET /reload` returns it, in a [`ReloadReport`].
 
 use std::sync::Arc;
 
@@ -20,10 +21,11 @@ pub struct ReloadStatus {
     /// This and `started_at` are `None` before the first attempt.
     pub outcome: Option<ReloadOutcome>,
     pub started_at: Option<Timestamp>,
-    /// The time of the first refusal since a configuration was last applied. It stays set while another attempt is pending,
-    /// so that automatic retries do not interrupt the alert.
+    /// The time of the first refusal since a configuration was last applied. It stays set while
+    /// another attempt is pending, so that automatic retries do not interrupt the alert.
     pub refused_since: Option<Timestamp>,
-    /// The line of the configuration file that caused the latest of those refusals, if the parser named one.
+    /// The line of the configuration file that caused the latest of those refusals, if the parser
+    /// named one.
     pub line: Option<u32>,
 }
 
@@ -35,8 +37,8 @@ pub enum ReloadOutcome {
     Applied,
     /// The reload was refused because of a mistake in the configuration.
     Invalid,
-    /// The reload was refused for another reason, such as a missing privilege. An outcome that only a newer version knows
-    /// is read as this one.
+    /// The reload was refused for another reason, such as a missing privilege. An outcome that only
+    /// a newer version knows is read as this one.
     #[serde(other)]
     Refused,
 }
@@ -44,7 +46,8 @@ pub enum ReloadOutcome {
 /// The body of the response to `POST /reload`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct ReloadAccepted {
-    /// The number of the attempt that will read the file. A later attempt may replace it before it has an outcome.
+    /// The number of the attempt that will read the file. A later attempt may replace it before it
+    /// has an outcome.
     pub attempt: u64,
 }
 
@@ -57,7 +60,8 @@ pub struct ReloadReport {
     /// The cause of the latest refusal. Like `fix`, it is `None` once a reload has been applied.
     pub error: Option<String>,
     pub fix: Option<String>,
-    /// Whether the attempt has read the same text as the caller. It is `None` if the digest of either is unknown.
+    /// Whether the attempt has read the same text as the caller. It is `None` if the digest of
+    /// either is unknown.
     pub is_same_file: Option<bool>,
 }
 
@@ -73,8 +77,8 @@ struct ReloadState {
     is_requested: bool,
     status: ReloadStatus,
     refusal: Option<Failure>,
-    /// The digest of the text that the latest attempt has read. It is only compared and never returned, because it would
-    /// let a client test guesses of a password in the file offline.
+    /// The digest of the text that the latest attempt has read. It is only compared and never
+    /// returned, because it would let a client test guesses of a password in the file offline.
     file_digest: Option<String>,
 }
 
@@ -83,7 +87,8 @@ impl Reloads {
         self.state.borrow().status
     }
 
-    /// Returns the latest attempt with its error. `caller_digest` is the digest of the caller's copy of the file.
+    /// Returns the latest attempt with its error. `caller_digest` is the digest of the caller's
+    /// copy of the file.
     pub fn report(&self, caller_digest: Option<&str>) -> ReloadReport {
         let state = self.state.borrow();
         let digests = state.file_digest.as_deref().zip(caller_digest);
@@ -105,7 +110,8 @@ impl Reloads {
         ReloadAccepted { attempt }
     }
 
-    /// Waits for a request. It is cancel-safe, because the request remains until [`Self::begin_attempt`].
+    /// Waits for a request. It is cancel-safe, because the request remains until
+    /// [`Self::begin_attempt`].
     pub async fn wait_for_request(&self) {
         let mut changes = self.state.subscribe();
         // The wait cannot fail, because `self` keeps the sender alive.
@@ -123,7 +129,8 @@ impl Reloads {
         });
     }
 
-    /// Records that the pending attempt was refused. `file_digest` is `None` if the file could not be read.
+    /// Records that the pending attempt was refused. `file_digest` is `None` if the file could not
+    /// be read.
     pub fn record_refused(&self, failure: Failure, line: Option<u32>, file_digest: Option<String>) {
         let is_invalid = failure.class() == FailureClass::Configuration;
         let outcome = if is_invalid { ReloadOutcome::Invalid } else { ReloadOutcome::Refused };

@@ -1,7 +1,8 @@
 //! Sends a batch of messages to one destination, so that an invalid message fails no other.
 //!
-//! If the service refuses a whole request for its size or a parameter, each message is sent alone, within the same timeout.
-//! The messages have different ordering keys, so those requests can run concurrently.
+//! If the service refuses a whole request for its size or a parameter, each message is sent alone,
+//! within the same timeout. The messages have different ordering keys, so those requests can run
+//! concurrently.
 
 use futures_util::future::join_all;
 
@@ -22,7 +23,8 @@ pub(super) async fn send(
         return Vec::new();
     }
     let attempt = Attempt::new(client.config.timeout);
-    // The queue's URL or the topic's ARN is resolved first, so that an error in that step is not mistaken for one about the messages.
+    // The queue's URL or the topic's ARN is resolved first, so that an error in that step is not
+    // mistaken for one about the messages.
     if let Err(failure) = client.address(destination, &attempt).await {
         return vec![Err(failure); messages.len()];
     }
@@ -40,7 +42,8 @@ pub(super) async fn send(
     let mut results = join_all(requests).await.concat();
     sender.reject_oversized(messages, &mut results).await;
 
-    // A request was repeated after a broken connection. The service may have stored the first one, whatever it answered to the second.
+    // A request was repeated after a broken connection. The service may have stored the first one,
+    // whatever it answered to the second.
     if sender.attempt.has_lost_response() {
         return results.into_iter().map(|result| result.map_err(Failure::in_doubt)).collect();
     }
@@ -81,8 +84,9 @@ impl BatchSender<'_> {
         results
     }
 
-    /// Marks an event as poison if it failed with an invalid parameter, and its message exceeds the destination's size limit. Neither
-    /// service has a specific error code for that. The limit is read again, because an outdated one could reject a valid event.
+    /// Marks an event as poison if it failed with an invalid parameter, and its message exceeds the
+    /// destination's size limit. Neither service has a specific error code for that. The limit
+    /// is read again, because an outdated one could reject a valid event.
     async fn reject_oversized(&self, messages: &[Message<'_>], results: &mut [SendResult]) {
         let mut suspects = Vec::new();
         for (message, result) in messages.iter().zip(results) {
@@ -111,7 +115,8 @@ impl BatchSender<'_> {
     }
 }
 
-/// Divides the messages into consecutive parts of at most `max_bytes`. A larger message is a part of its own.
+/// Divides the messages into consecutive parts of at most `max_bytes`. A larger message is a part
+/// of its own.
 fn split_by_size<'a>(mut messages: &'a [Message<'a>], max_bytes: usize) -> Vec<&'a [Message<'a>]> {
     let mut parts = Vec::new();
     while !messages.is_empty() {

@@ -38,7 +38,8 @@ pub(super) async fn inspect(
     Ok(details)
 }
 
-/// Fails if the destination is unusable. Otherwise returns a warning about its attributes, if there is one.
+/// Fails if the destination is unusable. Otherwise returns a warning about its attributes, if there
+/// is one.
 async fn verify_destination(client: &AmazonClient, name: &str) -> Result<Option<Failure>, Failure> {
     // Delivery needs a queue's URL, so here a missing permission is an error.
     client.resolve(name).await?;

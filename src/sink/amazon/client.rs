@@ -21,7 +21,8 @@ use crate::config::{AmazonConfig, AmazonService};
 use crate::net::aws::CredentialCache;
 use crate::primitives::failure::Failure;
 
-/// The size limit of a topic that has no `MaximumMessageSize`. It applies to a message, and to a whole batch.
+/// The size limit of a topic that has no `MaximumMessageSize`. It applies to a message, and to a
+/// whole batch.
 pub(super) const DEFAULT_TOPIC_LIMIT_BYTES: usize = 256 << 10;
 /// The lowest `MaximumMessageSize` that a queue or topic can have.
 pub(super) const MIN_SIZE_LIMIT_BYTES: usize = 1024;
@@ -66,7 +67,8 @@ impl AmazonClient {
         Ok(Self { config: config.clone(), region, transport, destinations: Mutex::default() })
     }
 
-    /// Returns the queue's URL, or the topic's ARN. Only the former needs a request, and so shows that the destination exists.
+    /// Returns the queue's URL, or the topic's ARN. Only the former needs a request, and so shows
+    /// that the destination exists.
     pub(super) async fn resolve(&self, name: &str) -> Result<Arc<str>, Failure> {
         self.address(name, &Attempt::new(self.config.timeout)).await
     }
@@ -88,7 +90,8 @@ impl AmazonClient {
         limit.unwrap_or(MAX_MESSAGE_BYTES)
     }
 
-    /// Reads and caches the destination's size limit. Returns `None` if that fails, as without the permission to read attributes.
+    /// Reads and caches the destination's size limit. Returns `None` if that fails, as without the
+    /// permission to read attributes.
     pub(super) async fn read_size_limit(&self, name: &str, attempt: &Attempt) -> Option<usize> {
         let attributes = self.read_attributes(name, attempt).await.ok()?;
         let limit = self.size_limit_in(&attributes);
@@ -103,7 +106,8 @@ impl AmazonClient {
         (read_at.elapsed() < SIZE_LIMIT_LIFETIME).then_some(limit)
     }
 
-    /// Sends the messages in one request. Returns a result for each in their order, or the failure of the whole request.
+    /// Sends the messages in one request. Returns a result for each in their order, or the failure
+    /// of the whole request.
     pub(super) async fn send_messages(
         &self,
         name: &str,

@@ -1,6 +1,8 @@
-//! Classifies the errors of SQS and SNS by their codes. The status says little: throttling and a missing queue can both be 400.
+//! Classifies the errors of SQS and SNS by their codes. The status says little: throttling and a
+//! missing queue can both be 400.
 //!
-//! An event is poison only if the code proves that it is at fault, because a route with `refused: drop` then discards it.
+//! An event is poison only if the code proves that it is at fault, because a route with `refused:
+//! drop` then discards it.
 
 use crate::config::AmazonService;
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
@@ -18,7 +20,8 @@ pub(super) enum ErrorCause {
     Credentials,
     InvalidContents,
     TooLong,
-    /// Something in the request is invalid. That may be a message's size, but also the destination's name or settings.
+    /// Something in the request is invalid. That may be a message's size, but also the
+    /// destination's name or settings.
     InvalidParameter,
     Other,
 }

@@ -2,7 +2,8 @@
 
 use super::response::{self, BatchResponse, EntryStatus, MAX_ERROR_CODE_BYTES};
 
-/// Checks that no parser panics, that a truncated response confirms nothing, and that error codes are safe to print.
+/// Checks that no parser panics, that a truncated response confirms nothing, and that error codes
+/// are safe to print.
 pub fn amazon_response(bytes: &[u8]) {
     response::queue_url(bytes);
     response::queue_attributes(bytes);

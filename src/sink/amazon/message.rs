@@ -1,7 +1,8 @@
-//! Converts an event to a message for SQS or SNS, and checks the limits of both services before anything is sent.
+//! Converts an event to a message for SQS or SNS, and checks the limits of both services before
+//! anything is sent.
 //!
-//! An event that breaks a limit is poison, and is never shortened to fit. No failure quotes a payload or a header's value.
-//! The submodule `attributes` converts the headers.
+//! An event that breaks a limit is poison, and is never shortened to fit. No failure quotes a
+//! payload or a header's value. The submodule `attributes` converts the headers.
 
 mod attributes;
 #[cfg(test)]
@@ -62,7 +63,8 @@ impl<'a> Message<'a> {
         Ok(message)
     }
 
-    /// Returns the bytes that count toward the size limits: the body, and the name, type and value of each attribute.
+    /// Returns the bytes that count toward the size limits: the body, and the name, type and value
+    /// of each attribute.
     pub(super) fn size(&self) -> usize {
         self.body.len() + self.attributes.iter().map(Attribute::size).sum::<usize>()
     }

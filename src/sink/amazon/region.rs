@@ -12,8 +12,8 @@ const PARTITIONS: [(&str, &str, &str); 7] = [
     ("us-isof-", "aws-iso-f", "csp.hci.ic.gov"),
 ];
 
-/// Returns the public endpoint of `service`, which is `sqs` or `sns`. Returns `None` if the region has characters with which it
-/// could select a host outside AWS.
+/// Returns the public endpoint of `service`, which is `sqs` or `sns`. Returns `None` if the region
+/// has characters with which it could select a host outside AWS.
 pub(super) fn default_endpoint(service: &str, region: &str) -> Option<String> {
     let is_dns_label = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if region.is_empty() || !is_dns_label {

@@ -1,4 +1,5 @@
-//! Parses the responses of SQS, which are JSON, and of SNS, which are XML. Each parser returns `None` for an unreadable body.
+//! Parses the responses of SQS, which are JSON, and of SNS, which are XML. Each parser returns
+//! `None` for an unreadable body.
 //!
 //! Only the code of an error is read, because its message can quote secrets.
 
@@ -121,8 +122,8 @@ pub(super) fn error_code(body: &[u8]) -> Option<String> {
     bare_error_code(&errors.child("Error")?.text_of("Code")?)
 }
 
-/// Extracts the code from `namespace#Code:details` or `Code;Sender`. Returns `None` for text that does not look like a code,
-/// because the result is logged and stored.
+/// Extracts the code from `namespace#Code:details` or `Code;Sender`. Returns `None` for text that
+/// does not look like a code, because the result is logged and stored.
 pub(super) fn bare_error_code(text: &str) -> Option<String> {
     let qualified_code = text.split([':', ';']).next()?;
     let code = qualified_code.rsplit('#').next()?;
@@ -134,7 +135,8 @@ pub(super) fn bare_error_code(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// In both responses, entry 0 has succeeded, 1 has failed, 2 is in both lists, 3 has no message ID, and 4 is missing.
+    /// In both responses, entry 0 has succeeded, 1 has failed, 2 is in both lists, 3 has no message
+    /// ID, and 4 is missing.
     const SQS_BATCH: &[u8] = include_bytes!("../../../fuzz/seeds/amazon_response/batch.json");
     const SNS_BATCH: &[u8] = include_bytes!("../../../fuzz/seeds/amazon_response/batch.xml");
 

@@ -13,7 +13,8 @@ pub(super) fn get_topic_attributes(topic_arn: &str) -> Bytes {
     begin_form("GetTopicAttributes", topic_arn).into()
 }
 
-/// Each entry's `Id` is the index of its message. The form itself numbers the members of a list from 1.
+/// Each entry's `Id` is the index of its message. The form itself numbers the members of a list
+/// from 1.
 pub(super) fn publish_batch(topic_arn: &str, messages: &[Message<'_>]) -> Bytes {
     let mut form = begin_form("PublishBatch", topic_arn);
     for (index, message) in messages.iter().enumerate() {

@@ -1,6 +1,8 @@
-//! Signs and posts the requests of an SQS or SNS sink. All of them go to the sink's endpoint, whatever host a queue's URL names.
+//! Signs and posts the requests of an SQS or SNS sink. All of them go to the sink's endpoint,
+//! whatever host a queue's URL names.
 //!
-//! A request is repeated once after a broken connection, and once with new credentials. The relay makes all other retries.
+//! A request is repeated once after a broken connection, and once with new credentials. The relay
+//! makes all other retries.
 
 use std::env;
 use std::error::Error;
@@ -24,8 +26,8 @@ use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::http::{CONNECT_FIX, cannot_connect, open_pool};
 
-/// How much larger than its request a response may be. An error can quote the request, and the attributes of a queue or topic
-/// include its access policy.
+/// How much larger than its request a response may be. An error can quote the request, and the
+/// attributes of a queue or topic include its access policy.
 const MAX_EXTRA_RESPONSE_BYTES: usize = 256 << 10;
 
 pub(super) struct SignedTransport {
@@ -41,7 +43,8 @@ pub(super) struct SignedTransport {
 pub(super) struct Attempt {
     started_at: Instant,
     timeout: Duration,
-    /// Whether a request with messages was repeated after a broken connection, so that the first one may have been stored.
+    /// Whether a request with messages was repeated after a broken connection, so that the first
+    /// one may have been stored.
     has_lost_response: AtomicBool,
 }
 
@@ -73,7 +76,8 @@ impl SignedTransport {
         Ok(Self { address, url, pool, credentials })
     }
 
-    /// Performs the operation within the attempt's timeout, and returns the body of a successful response.
+    /// Performs the operation within the attempt's timeout, and returns the body of a successful
+    /// response.
     pub(super) async fn call(
         &self,
         operation: Operation<'_>,
@@ -98,7 +102,8 @@ impl SignedTransport {
         result
     }
 
-    /// Calls with the cached credentials, and once more if AWS rejects those and their provider has others.
+    /// Calls with the cached credentials, and once more if AWS rejects those and their provider has
+    /// others.
     async fn call_with_credentials(
         &self,
         operation: Operation<'_>,

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use aws_smithy_xml::decode::{Document, ScopedDecoder, try_data};
 
-/// The elements whose children are read. Any element that neither this list nor [`TEXT_ELEMENTS`] names is skipped.
+/// The elements whose children are read. Any element that neither this list nor [`TEXT_ELEMENTS`]
+/// names is skipped.
 const PARENT_ELEMENTS: [&str; 9] = [
     "PublishBatchResult",
     "Successful",
@@ -34,8 +35,8 @@ impl<'a> XmlElement<'a> {
     pub(super) fn parse(body: &'a [u8]) -> Option<Self> {
         let text = str::from_utf8(body).ok()?.trim();
 
-        // The syntax is checked first, because the decoder treats a syntax error as the end of the document.
-        // That could hide a batch's list of failed entries.
+        // The syntax is checked first, because the decoder treats a syntax error as the end of the
+        // document. That could hide a batch's list of failed entries.
         let mut depth = 0;
         for token in Document::new(text) {
             (_, depth) = token.ok()?;

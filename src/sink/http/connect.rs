@@ -20,7 +20,8 @@ use crate::primitives::failure::Failure;
 use crate::sink::request::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a TLS alert after the handshake. With TLS 1.3, a server rejects a client certificate only then.
+/// How long to wait for a TLS alert after the handshake. With TLS 1.3, a server rejects a client
+/// certificate only then.
 const ALERT_TIMEOUT: Duration = Duration::from_millis(200);
 pub(in crate::sink) const CONNECT_FIX: &str =
     "check the sink's `url`, and that the receiver is running";
@@ -40,7 +41,8 @@ impl Connector for HttpConnector {
     }
 }
 
-/// Tests that the origin `address` can be reached, and builds a client for it that follows no redirects.
+/// Tests that the origin `address` can be reached, and builds a client for it that follows no
+/// redirects.
 pub(in crate::sink) async fn open_pool(
     address: &str,
     tls_settings: &TlsFiles,
@@ -48,7 +50,8 @@ pub(in crate::sink) async fn open_pool(
     let is_https = !address.starts_with("http:");
     let tls = tls::http_client_config(tls_settings, is_https)?;
 
-    // This is the `host:port` of the proxy that the environment selects, for example with `HTTPS_PROXY`.
+    // This is the `host:port` of the proxy that the environment selects, for example with
+    // `HTTPS_PROXY`.
     let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
     let proxy = match configured_proxy {
         Some(_) if is_localhost(address) => None,
@@ -73,7 +76,8 @@ pub(in crate::sink) async fn open_pool(
         .map_err(|error| cannot_connect(address, &root_cause_message(&error)))
 }
 
-/// Connects to `peer`, which is `address` or its proxy, and tests the TLS handshake or the proxy's tunnel if there is one.
+/// Connects to `peer`, which is `address` or its proxy, and tests the TLS handshake or the proxy's
+/// tunnel if there is one.
 async fn probe(address: &str, tls_settings: &TlsFiles, peer: &str) -> Result<(), Failure> {
     // An unparsable address yields a URI without a host, which the next statement rejects.
     let url = peer.parse().unwrap_or_default();
@@ -96,8 +100,8 @@ async fn probe(address: &str, tls_settings: &TlsFiles, peer: &str) -> Result<(),
     Ok(())
 }
 
-/// Tests that the proxy `peer` grants a `CONNECT` tunnel to `address`. It does nothing unless `address` uses HTTPS
-/// through a plain HTTP proxy.
+/// Tests that the proxy `peer` grants a `CONNECT` tunnel to `address`. It does nothing unless
+/// `address` uses HTTPS through a plain HTTP proxy.
 async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result<(), Failure> {
     let url: hyper::Uri = address.parse().unwrap_or_default();
     let needs_tunnel = url.scheme_str() == Some("https");

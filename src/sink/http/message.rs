@@ -1,4 +1,5 @@
-//! Builds the webhook sink's HTTP request for an event, and signs it as the Standard Webhooks specification describes.
+//! Builds the webhook sink's HTTP request for an event, and signs it as the Standard Webhooks
+//! specification describes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -52,20 +53,23 @@ pub(super) fn request(
     Ok(request.header("content-length", body.len()).body(body))
 }
 
-/// Returns the event's headers, a content type, and the sink's configured headers, which override the others.
+/// Returns the event's headers, a content type, and the sink's configured headers, which override
+/// the others.
 fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Failure> {
     let mut headers = HeaderMap::new();
     for (name, value) in event.headers.iter() {
         // HTTP cannot represent a NULL value.
         let Some(value) = value else { continue };
-        // This is `None` if the name is invalid in HTTP, or is reserved for the protocol or for the sink's own headers.
+        // This is `None` if the name is invalid in HTTP, or is reserved for the protocol or for the
+        // sink's own headers.
         let header_name = HttpSinkConfig::event_header(name);
         let header_value = HeaderValue::from_maybe_shared(value.clone());
         let (Some(header_name), Ok(header_value)) = (header_name, header_value) else {
             return Err(invalid_header(name));
         };
-        // Names that differ only in case collide here, and the first wins. An event lists the headers that its route
-        // configures before those that come from a column of its row (`headers_from`), so a row cannot override the route.
+        // Names that differ only in case collide here, and the first wins. An event lists the
+        // headers that its route configures before those that come from a column of its row
+        // (`headers_from`), so a row cannot override the route.
         headers.entry(header_name).or_insert(header_value);
     }
 

@@ -1,5 +1,5 @@
-//! Classifies a webhook's HTTP response by its status. Error messages never include the response's body, because it may
-//! echo the request's URL or headers, which can contain secrets.
+//! Classifies a webhook's HTTP response by its status. Error messages never include the response's
+//! body, because it may echo the request's URL or headers, which can contain secrets.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::sink::request::Reply;
 /// The longest delay that a `Retry-After` header can impose.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
-/// Converts a response into the result of the delivery. `address` names the receiver in error messages.
+/// Converts a response into the result of the delivery. `address` names the receiver in error
+/// messages.
 pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Reply {
     let status = response.status();
     let (class, fix) = match status.as_u16() {
@@ -21,7 +22,8 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
         400 | 413 | 414 | 422 | 431 => {
             (FailureClass::Poison, "change the receiver so that it accepts the event")
         }
-        // These are Request Timeout, Conflict, Locked, Too Early, Too Many Requests and all server errors.
+        // These are Request Timeout, Conflict, Locked, Too Early, Too Many Requests and all server
+        // errors.
         408 | 409 | 423 | 425 | 429 | 500.. => {
             (FailureClass::Transient, "check the receiver's log; the relay keeps retrying")
         }
@@ -39,8 +41,9 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
         ),
     };
 
-    // The scope tells the relay what is at fault. Even a 404 or 500 may affect only some ordering keys, so no status proves
-    // that the whole destination fails. `Unknown` leaves open whether the event or the destination is the cause.
+    // The scope tells the relay what is at fault. Even a 404 or 500 may affect only some ordering
+    // keys, so no status proves that the whole destination fails. `Unknown` leaves open whether
+    // the event or the destination is the cause.
     let scope =
         if class == FailureClass::Poison { FailureScope::Event } else { FailureScope::Unknown };
     let mut failure = Failure::new(class, format!("`{address}` responded with {status}"))
@@ -53,7 +56,8 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
     }
 
     let requested_backoff = retry_after(response);
-    // Too Many Requests, Bad Gateway, Service Unavailable and Gateway Timeout suggest an overloaded receiver.
+    // Too Many Requests, Bad Gateway, Service Unavailable and Gateway Timeout suggest an overloaded
+    // receiver.
     let is_overloaded = matches!(status.as_u16(), 429 | 502..=504);
     Reply::Failed(match requested_backoff {
         Some(backoff) if class == FailureClass::Transient => failure

@@ -26,7 +26,8 @@ pub(super) enum Lookup {
     Exists(Vec<Replicas>),
     /// The topic is being created.
     Pending,
-    /// The broker has returned this error, for example because the topic is missing or access is denied.
+    /// The broker has returned this error, for example because the topic is missing or access is
+    /// denied.
     Refused(Code),
     /// The topic is missing, and could not be created.
     CreationFailed(Failure),
@@ -43,7 +44,8 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// Returns why the partition cannot accept writes, or `None` if it has a leader and enough in-sync replicas.
+    /// Returns why the partition cannot accept writes, or `None` if it has a leader and enough
+    /// in-sync replicas.
     pub(super) fn unavailability(&self, topic: &str, min_in_sync: usize) -> Option<Failure> {
         let Self { partition, leader, in_sync, .. } = self;
         if *leader < 0 {
@@ -77,8 +79,9 @@ impl Lookup {
     }
 }
 
-/// Looks up `topic` on the client's connections. Like a first write, this makes brokers with `auto.create.topics.enable`
-/// create a missing topic, unless the client has set `allow.auto.create.topics` to `false`.
+/// Looks up `topic` on the client's connections. Like a first write, this makes brokers with
+/// `auto.create.topics.enable` create a missing topic, unless the client has set
+/// `allow.auto.create.topics` to `false`.
 ///
 /// # Errors
 ///
@@ -93,23 +96,25 @@ pub(super) fn look_up_topic(
     Ok(found.map_or(Lookup::Pending, Lookup::of))
 }
 
-/// An admin client with its own connections, which close when it is dropped. Its methods block, so async tasks must not
-/// call them.
+/// An admin client with its own connections, which close when it is dropped. Its methods block, so
+/// async tasks must not call them.
 pub(super) struct Admin {
     pub(super) client: AdminClient<QuietContext>,
     /// The runtime with which the blocking methods wait for the client's async requests.
     pub(super) runtime: Handle,
-    /// The names of the cluster's topics, cached for explaining why a topic cannot be created: Kafka rejects a name that
-    /// differs from an existing one only in `.` and `_`.
+    /// The names of the cluster's topics, cached for explaining why a topic cannot be created:
+    /// Kafka rejects a name that differs from an existing one only in `.` and `_`.
     pub(super) topic_names: OnceLock<Vec<String>>,
-    /// One broker's settings, cached for choosing the settings of the topics that this client creates.
+    /// One broker's settings, cached for choosing the settings of the topics that this client
+    /// creates.
     pub(super) broker_defaults: OnceLock<TopicSettings>,
 }
 
 impl Admin {
     /// # Errors
     ///
-    /// Fails if librdkafka cannot create the client, for example because a certificate can no longer be read.
+    /// Fails if librdkafka cannot create the client, for example because a certificate can no
+    /// longer be read.
     pub(super) fn new(properties: &ClientConfig, runtime: Handle) -> Result<Self, KafkaError> {
         Ok(Self {
             client: AdminClient::from_config_and_context(properties, QuietContext)?,
@@ -119,7 +124,8 @@ impl Admin {
         })
     }
 
-    /// Returns the metadata of all topics and brokers. Unlike a lookup by name, this never creates a topic.
+    /// Returns the metadata of all topics and brokers. Unlike a lookup by name, this never creates
+    /// a topic.
     pub(super) fn metadata(&self) -> Result<Metadata, KafkaError> {
         self.client.inner().fetch_metadata(None, ADMIN_TIMEOUT)
     }
@@ -129,7 +135,8 @@ impl Admin {
         self.metadata().is_ok_and(|found| !found.brokers().is_empty())
     }
 
-    /// Returns the settings of each resource, in the same order. They are empty where access is denied.
+    /// Returns the settings of each resource, in the same order. They are empty where access is
+    /// denied.
     pub(super) fn settings(
         &self,
         resources: &[ResourceSpecifier<'_>],
@@ -137,8 +144,8 @@ impl Admin {
         self.runtime.block_on(self.describe_configs(resources))
     }
 
-    /// The settings of each broker of `metadata`, which are empty if they may not be read. The requests run concurrently, so that the
-    /// timeouts of unreachable brokers do not add up.
+    /// The settings of each broker of `metadata`, which are empty if they may not be read. The
+    /// requests run concurrently, so that the timeouts of unreachable brokers do not add up.
     pub(super) fn settings_of_all_brokers(
         &self,
         metadata: &Metadata,
@@ -174,14 +181,16 @@ impl Admin {
         found.ok().and_then(|mut found| found.pop()).unwrap_or_default()
     }
 
-    /// Whether a broker of `metadata` says that it creates topics when they are first used. `false` also if
-    /// it does not answer, or if its settings may not be read (`DescribeConfigs` on the cluster).
+    /// Whether a broker of `metadata` says that it creates topics when they are first used. `false`
+    /// also if it does not answer, or if its settings may not be read (`DescribeConfigs` on the
+    /// cluster).
     pub(super) fn creates_topics(&self, metadata: &Metadata) -> bool {
         let settings = self.broker_settings(metadata);
         settings.get("auto.create.topics.enable").is_some_and(|value| value == "true")
     }
 
-    /// Returns the settings of the first broker in `metadata`, which are empty if the request fails or is denied.
+    /// Returns the settings of the first broker in `metadata`, which are empty if the request fails
+    /// or is denied.
     pub(super) fn broker_settings(&self, metadata: &Metadata) -> TopicSettings {
         let Some(broker) = metadata.brokers().first() else { return TopicSettings::new() };
         let found = self.settings(&[ResourceSpecifier::Broker(broker.id())]);
@@ -189,7 +198,8 @@ impl Admin {
     }
 }
 
-/// A client context that logs only at debug level, because the producer's callbacks already report connection errors.
+/// A client context that logs only at debug level, because the producer's callbacks already report
+/// connection errors.
 pub(super) struct QuietContext;
 
 impl ClientContext for QuietContext {

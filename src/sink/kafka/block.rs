@@ -14,11 +14,11 @@ use crate::sink::Report;
 pub(super) enum Until {
     /// The block ends when [`Blocks::clear`] is called.
     Cleared,
-    /// The block ends with the destination's next acknowledgement. The number is its total of acknowledged events when the
-    /// block began.
+    /// The block ends with the destination's next acknowledgement. The number is its total of
+    /// acknowledged events when the block began.
     Acked(u64),
-    /// The block ends when no partition is stalled, and the destination has either acknowledged another event or has nothing
-    /// in flight. The number has the same meaning as in `Acked`.
+    /// The block ends when no partition is stalled, and the destination has either acknowledged
+    /// another event or has nothing in flight. The number has the same meaning as in `Acked`.
     Progressing(u64),
 }
 
@@ -67,7 +67,8 @@ impl Blocks {
         Report::Blocked { destination, failure }
     }
 
-    /// Unblocks a destination if its condition is [`Until::Cleared`], and returns the report for the relay, if any.
+    /// Unblocks a destination if its condition is [`Until::Cleared`], and returns the report for
+    /// the relay, if any.
     pub(super) fn clear(&mut self, topic: Option<&str>) -> Vec<Report> {
         self.clear_if(|blocked, until| blocked == topic && until == Until::Cleared)
     }

@@ -9,8 +9,8 @@ use super::properties;
 
 /// librdkafka's default of `batch.num.messages`.
 const DEFAULT_BATCH_RECORDS: usize = 10_000;
-/// An upper bound on the size of a request's headers, which librdkafka counts toward `batch.size`. It allows for the
-/// longest possible topic name, but excludes the client ID.
+/// An upper bound on the size of a request's headers, which librdkafka counts toward `batch.size`.
+/// It allows for the longest possible topic name, but excludes the client ID.
 const REQUEST_HEADER_BYTES: usize = 400;
 
 #[derive(Clone, Copy, Debug)]

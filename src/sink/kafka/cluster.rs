@@ -1,9 +1,9 @@
-//! Inspects a Kafka cluster for `pgoutbox check`: whether its brokers can be reached at their advertised addresses, and
-//! how its topics are configured. It never creates a topic.
+//! Inspects a Kafka cluster for `pgoutbox check`: whether its brokers can be reached at their
+//! advertised addresses, and how its topics are configured. It never creates a topic.
 //!
-//! A client asks any broker who leads a partition, and connects to the address that the leader advertises. If
-//! that address is meant for other clients, such as a container name or an internal network, the bootstrap servers
-//! answer but no event arrives.
+//! A client asks any broker who leads a partition, and connects to the address that the leader
+//! advertises. If that address is meant for other clients, such as a container name or an internal
+//! network, the bootstrap servers answer but no event arrives.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -55,14 +55,17 @@ pub struct Cluster {
     pub topics: Vec<FoundTopic>,
     /// The requested topics that do not exist.
     pub missing: Vec<String>,
-    /// The requested topics that the relay is not authorized to describe, whether or not they exist.
+    /// The requested topics that the relay is not authorized to describe, whether or not they
+    /// exist.
     pub forbidden: Vec<String>,
-    /// Whether the brokers report `auto.create.topics.enable`. This is checked only if a topic is missing.
+    /// Whether the brokers report `auto.create.topics.enable`. This is checked only if a topic is
+    /// missing.
     pub auto_creates_topics: bool,
-    /// The sink's `create_topics` setting, with which the relay itself would create the missing topics.
+    /// The sink's `create_topics` setting, with which the relay itself would create the missing
+    /// topics.
     pub create_topics: Option<CreateTopics>,
-    /// Whether the cluster is a Kafka-compatible service without `DescribeConfigs`. The topics' settings are then unreadable,
-    /// and granting a permission would not help.
+    /// Whether the cluster is a Kafka-compatible service without `DescribeConfigs`. The topics'
+    /// settings are then unreadable, and granting a permission would not help.
     pub lacks_describe_configs: bool,
 }
 
@@ -77,7 +80,8 @@ pub struct FoundTopic {
     pub settings: TopicSettings,
 }
 
-/// Tests a TCP connection to every broker of the cluster, concurrently. The list is empty if no bootstrap server answers.
+/// Tests a TCP connection to every broker of the cluster, concurrently. The list is empty if no
+/// bootstrap server answers.
 ///
 /// # Errors
 ///
@@ -140,8 +144,8 @@ fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
     let message = format!("brokers `{}` are not responding: {code}", error_context.brokers);
     let failure = Failure::transient(message).code(error::name(code));
-    // With AWS IAM, Amazon MSK fails the logins that exceed its connection rate limit. The admin client does not report
-    // why a login failed, so the fix can only suggest that cause.
+    // With AWS IAM, Amazon MSK fails the logins that exceed its connection rate limit. The admin
+    // client does not report why a login failed, so the fix can only suggest that cause.
     if error_context.uses_iam {
         return failure.fix("try again: Amazon MSK may be limiting the rate of new connections");
     }
@@ -168,7 +172,8 @@ fn describe_topics(
         let found = metadata.topics().iter().find(|found| found.name() == name);
         let lookup = match found {
             Some(topic) => Lookup::of(topic),
-            // The list of all topics omits the forbidden ones, which only a lookup by name distinguishes from missing ones.
+            // The list of all topics omits the forbidden ones, which only a lookup by name
+            // distinguishes from missing ones.
             None => {
                 look_up_topic(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch)?
             }
@@ -215,10 +220,11 @@ fn read_settings(admin: &Admin, topics: &mut [FoundTopic]) -> Result<(), KafkaEr
     Ok(())
 }
 
-/// Returns the ID and advertised address of each broker that a new client learns of, from librdkafka's statistics.
+/// Returns the ID and advertised address of each broker that a new client learns of, from
+/// librdkafka's statistics.
 ///
-/// A metadata request would not work: librdkafka prefers to send it to an advertised address, so it would wait for
-/// exactly the broker that is unreachable.
+/// A metadata request would not work: librdkafka prefers to send it to an advertised address, so it
+/// would wait for exactly the broker that is unreachable.
 fn discover_brokers(
     mut properties: ClientConfig,
     token: Option<Token>,
@@ -248,7 +254,8 @@ struct DiscoveryContext(Mutex<Vec<(i32, String)>>);
 
 impl ClientContext for DiscoveryContext {
     fn stats(&self, statistics: Statistics) {
-        // librdkafka calls a broker "learned" if it comes from the cluster's metadata, and not from the bootstrap list.
+        // librdkafka calls a broker "learned" if it comes from the cluster's metadata, and not from
+        // the bootstrap list.
         let brokers = statistics.brokers.into_values().filter(|broker| broker.source == "learned");
         *self.0.lock() = brokers.map(|broker| (broker.nodeid, broker.nodename)).collect();
     }

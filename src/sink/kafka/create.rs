@@ -1,8 +1,9 @@
 //! Creates the topics that the sink finds to be missing.
 //!
-//! With the setting `create_topics`, the sink sends `CreateTopics` requests. Its lookups then do not trigger the brokers'
-//! auto-creation, which would ignore the configured options. If another relay creates the topic first, that counts as a
-//! success. Without the setting, the sink relies on auto-creation, and triggers it with a lookup.
+//! With the setting `create_topics`, the sink sends `CreateTopics` requests. Its lookups then do
+//! not trigger the brokers' auto-creation, which would ignore the configured options. If another
+//! relay creates the topic first, that counts as a success. Without the setting, the sink relies on
+//! auto-creation, and triggers it with a lookup.
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -31,8 +32,9 @@ impl Shared {
                         if let Some(known) = self.topics().find(topic)
                             && is_new
                         {
-                            // If the sink had used a topic of this name before, that topic was deleted with its records.
-                            // `on_created` notes the loss.
+                            // If the sink had used a topic of this name before, that topic was
+                            // deleted with its records. `on_created`
+                            // notes the loss.
                             known.lock().on_created();
                         }
                         Lookup::Pending
@@ -49,8 +51,9 @@ impl Shared {
 }
 
 impl Admin {
-    /// Looks up a topic again that the brokers have reported as missing with `code`. The sink's producers disable auto-creation
-    /// in their lookups, but this client allows it, so brokers with `auto.create.topics.enable` now create the topic.
+    /// Looks up a topic again that the brokers have reported as missing with `code`. The sink's
+    /// producers disable auto-creation in their lookups, but this client allows it, so brokers
+    /// with `auto.create.topics.enable` now create the topic.
     fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
         let code = match look_up_topic(self.client.inner(), topic) {
             // The topic stays pending until a lookup through the producer finds it too.
@@ -65,7 +68,8 @@ impl Admin {
                 );
             }
         };
-        // Auto-creation gives no reason for a failure, so check whether the name collides with that of an existing topic.
+        // Auto-creation gives no reason for a failure, so check whether the name collides with that
+        // of an existing topic.
         let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
         if may_collide && let Some(failure) = self.collision(topic) {
             return Lookup::CreationFailed(failure.code(error::name(code)));
@@ -73,7 +77,8 @@ impl Admin {
         Lookup::Refused(code)
     }
 
-    /// Returns a failure if another topic's name differs from `topic` only in `.` and `_`, which Kafka does not allow.
+    /// Returns a failure if another topic's name differs from `topic` only in `.` and `_`, which
+    /// Kafka does not allow.
     fn collision(&self, topic: &str) -> Option<Failure> {
         let names = self.topic_names.get_or_init(|| self.list_topics());
         let normalized = topic.replace('.', "_");
@@ -93,12 +98,13 @@ impl Admin {
         metadata.topics().iter().map(|topic| topic.name().to_owned()).collect()
     }
 
-    /// Creates `topic`, or with `validate_only` checks that the brokers would. Returns `false` if it already exists.
+    /// Creates `topic`, or with `validate_only` checks that the brokers would. Returns `false` if
+    /// it already exists.
     ///
     /// # Errors
     ///
-    /// The failure needs an operator if the creation is denied or a setting is invalid. It is transient if no broker
-    /// answers in time.
+    /// The failure needs an operator if the creation is denied or a setting is invalid. It is
+    /// transient if no broker answers in time.
     pub(super) fn create(
         &self,
         shared: &Shared,
@@ -111,14 +117,14 @@ impl Admin {
         let broker = self.broker_defaults.get_or_init(|| {
             self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
         });
-        // Where the broker's defaults are too low, the relay adds a `max.message.bytes` that fits the largest event, and a
-        // `min.insync.replicas` of 2.
+        // Where the broker's defaults are too low, the relay adds a `max.message.bytes` that fits
+        // the largest event, and a `min.insync.replicas` of 2.
         let added = safe_settings::additions(options, broker, shared.max_event_size);
 
         let all_settings = [settings.clone(), pairs(&added)].concat();
         let mut answer = self.send_create_request(topic, options, &all_settings, validate_only);
-        // Managed services cap or forbid some settings. The relay's additions must not make the creation fail, so a rejected
-        // request is repeated without them.
+        // Managed services cap or forbid some settings. The relay's additions must not make the
+        // creation fail, so a rejected request is repeated without them.
         let is_rejected = matches!(
             answer,
             Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation)
@@ -139,7 +145,8 @@ impl Admin {
                 Ok(true)
             }
             Err(Code::TopicAlreadyExists) => Ok(false),
-            // The client does not expose the broker's explanation, so each setting is validated alone to find the bad one.
+            // The client does not expose the broker's explanation, so each setting is validated
+            // alone to find the bad one.
             Err(Code::InvalidConfig) => {
                 let is_rejected = |setting: &&(&str, &str)| {
                     self.send_create_request(
@@ -153,7 +160,8 @@ impl Admin {
                 Err(error_context.invalid_setting(topic, rejected))
             }
             Err(code) => {
-                // The fix may suggest this number as the replication factor. If it is unknown, 1 works on every cluster.
+                // The fix may suggest this number as the replication factor. If it is unknown, 1
+                // works on every cluster.
                 let count_brokers =
                     || self.metadata().map_or(1, |metadata| metadata.brokers().len());
                 Err(error_context.creation_failed(topic, code, count_brokers))
@@ -194,7 +202,8 @@ fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
 }
 
 impl ErrorContext {
-    /// Explains why the brokers did not create a topic. `count_brokers` is called only if the fix needs their number.
+    /// Explains why the brokers did not create a topic. `count_brokers` is called only if the fix
+    /// needs their number.
     fn creation_failed(
         &self,
         topic: &str,
@@ -232,7 +241,8 @@ impl ErrorContext {
         Failure::fixable(message).fix(fix).code(error::name(code))
     }
 
-    /// Reports the name and value of a rejected topic setting. With `None`, no setting was rejected on its own.
+    /// Reports the name and value of a rejected topic setting. With `None`, no setting was rejected
+    /// on its own.
     fn invalid_setting(&self, topic: &str, setting: Option<&(&str, &str)>) -> Failure {
         let setting = setting.map_or_else(
             || "this combination of settings".to_owned(),

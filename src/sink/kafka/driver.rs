@@ -1,5 +1,5 @@
-//! Runs the Kafka sink's background thread. It polls the producers, runs the monitor, and carries out the actions of the
-//! [pool](super::pool).
+//! Runs the Kafka sink's background thread. It polls the producers, runs the monitor, and carries
+//! out the actions of the [pool](super::pool).
 //!
 //! The monitor's `health` says whether the sink accepts events, at which pace, and whether the
 //! producers must be replaced.
@@ -29,8 +29,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// their producer. It could then write them out of order, so the producers must be replaced first.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pool and its producers, under one lock. The relay holds it while it sends, so that no event reaches a producer after the
-/// pool has closed.
+/// The pool and its producers, under one lock. The relay holds it while it sends, so that no event
+/// reaches a producer after the pool has closed.
 pub(super) struct ActivePool {
     pub(super) pool: Pool,
     /// This is `None` while the producers are being replaced.
@@ -49,7 +49,8 @@ pub(super) struct Driver {
     monitor: MonitorShell,
     /// The new producers, while a resize is in progress.
     next: Option<NextProducers>,
-    /// The reports about the events of closed producers. They are sent with the next `Report::Reset`.
+    /// The reports about the events of closed producers. They are sent with the next
+    /// `Report::Reset`.
     reports: Vec<Report>,
     next_stale_check: Instant,
 }
@@ -131,10 +132,12 @@ impl Driver {
     fn observe(&mut self) -> Observation {
         let producers = self.producers();
         let has_failed = producers.as_ref().is_some_and(|it| it.deliveries.has_failed());
-        // This is true if the cluster has turned out to be Redpanda, which needs other producer properties.
+        // This is true if the cluster has turned out to be Redpanda, which needs other producer
+        // properties.
         let is_outdated = producers.is_some_and(|it| it.has_outdated_properties());
         let accepts_events = self.monitor.health().accepts_events();
-        // The pace is fixed when producers are created, so the end of isolation needs a replacement to restore the normal pace.
+        // The pace is fixed when producers are created, so the end of isolation needs a replacement
+        // to restore the normal pace.
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.monitor.active_topic_count();
         let replacement = if has_failed {
@@ -155,7 +158,8 @@ impl Driver {
         }
     }
 
-    /// Returns whether the producers of a resize have connected, or `None` if there is no result yet.
+    /// Returns whether the producers of a resize have connected, or `None` if there is no result
+    /// yet.
     fn has_connected(&mut self) -> Option<bool> {
         if let NextProducers::Connecting(result) = self.next.as_ref()? {
             match result.try_recv() {
@@ -176,25 +180,27 @@ impl Driver {
         self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
-    /// Purges and closes the current producers, and abandons any resize. After a backoff, the pool will ask for new producers
-    /// with `Action::Create`.
+    /// Purges and closes the current producers, and abandons any resize. After a backoff, the pool
+    /// will ask for new producers with `Action::Create`.
     fn replace(&mut self, why: Replacement) {
         close_in_background(self.next.take());
         let Some(producers) = self.active.lock().producers.take() else { return };
         if self.isolation_is_over() {
             self.shared.suspects.lock().clear();
         }
-        // Closing also finds the events or topics that caused the failures, and returns the reports about them.
+        // Closing also finds the events or topics that caused the failures, and returns the reports
+        // about them.
         let (reports, backoff) =
             Replacer { shared: &self.shared, monitor: &mut self.monitor }.close(producers, why);
         self.reports = reports;
         self.active.lock().pool.back_off(Instant::now() + backoff);
     }
 
-    /// Completes a replacement by creating `size` producers. If that fails, the sink is reported as blocked until its
-    /// next acknowledgement.
+    /// Completes a replacement by creating `size` producers. If that fails, the sink is reported as
+    /// blocked until its next acknowledgement.
     fn create_producers(&mut self, size: usize) {
-        // If there are suspects, this begins isolation, and so determines the pace of the new producers.
+        // If there are suspects, this begins isolation, and so determines the pace of the new
+        // producers.
         self.monitor.health().on_replaced(self.shared.suspects.lock().len(), Instant::now());
         match Producers::new(&self.shared, size, self.monitor.health().pace()) {
             Ok(producers) => self.activate(producers),
@@ -212,8 +218,9 @@ impl Driver {
     fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // The new producers keep the current `batch.size`. If a topic opens while they connect, its size limit is compared only with
-        // the current `batch.size`, so the topic might reject the batches of producers with a larger value.
+        // The new producers keep the current `batch.size`. If a topic opens while they connect, its
+        // size limit is compared only with the current `batch.size`, so the topic might
+        // reject the batches of producers with a larger value.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
@@ -226,7 +233,8 @@ impl Driver {
         });
     }
 
-    /// Switches to the connected producers. `pause` is how long the pool has already accepted no events, for the log.
+    /// Switches to the connected producers. `pause` is how long the pool has already accepted no
+    /// events, for the log.
     fn finish_resize(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
             // There is nothing to switch to, so fall back to a replacement.
@@ -236,7 +244,8 @@ impl Driver {
 
         let from = self.active.lock().pool.size();
         let to = producers.size();
-        // The old producers are closed first, because with many topics both sets together would double the memory.
+        // The old producers are closed first, because with many topics both sets together would
+        // double the memory.
         let old = self.active.lock().producers.take();
         let began = Instant::now();
         close_in_background(old).recv_timeout(CLOSE_TIMEOUT).ok();
@@ -246,13 +255,14 @@ impl Driver {
         info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
 
-    /// Starts to use new producers. Events are accepted only once the relay has read the `Report::Reset`. Until then, the relay believes
-    /// that its purged events are still in flight, so any new event that it sent would overtake them.
+    /// Starts to use new producers. Events are accepted only once the relay has read the
+    /// `Report::Reset`. Until then, the relay believes that its purged events are still in
+    /// flight, so any new event that it sent would overtake them.
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
-        // These reports make the relay reconsider the events that wait in closed lanes. They must follow the reset, which
-        // first returns the events in flight to their lanes.
+        // These reports make the relay reconsider the events that wait in closed lanes. They must
+        // follow the reset, which first returns the events in flight to their lanes.
         self.reports.extend(
             self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),
         );
@@ -282,7 +292,8 @@ impl Driver {
         thread::park_timeout(interval);
     }
 
-    /// Closes the producers, whose events in flight may be acknowledged until `deadline`, and marks the sink as disconnected.
+    /// Closes the producers, whose events in flight may be acknowledged until `deadline`, and marks
+    /// the sink as disconnected.
     fn stop(self, deadline: Instant) {
         let producers = self.active.lock().producers.take();
         if let Some(producers) = &producers {
@@ -292,12 +303,13 @@ impl Driver {
     }
 }
 
-/// Closes idle producers. This happens on another thread, because closing blocks. The returned channel disconnects when
-/// all are closed.
+/// Closes idle producers. This happens on another thread, because closing blocks. The returned
+/// channel disconnects when all are closed.
 fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
     let (sender, closed) = sync_channel(0);
     if producers.is_some() {
-        // A tuple's fields are dropped in order, so the channel disconnects only after the producers have closed.
+        // A tuple's fields are dropped in order, so the channel disconnects only after the
+        // producers have closed.
         spawn(move || drop((producers, sender)));
     }
     closed

@@ -27,7 +27,8 @@ pub(super) fn is_missing(code: Code) -> bool {
 
 /// The code's name as Kafka and librdkafka write it (`MSG_SIZE_TOO_LARGE`, `_ALL_BROKERS_DOWN`).
 pub(super) fn name(code: Code) -> Cow<'static, str> {
-    // For these codes, the `rdkafka` crate's name differs from the one that an operator would search for.
+    // For these codes, the `rdkafka` crate's name differs from the one that an operator would
+    // search for.
     Cow::Borrowed(match code {
         Code::MessageSizeTooLarge => "MSG_SIZE_TOO_LARGE",
         Code::MessageBatchTooLarge => "RECORD_LIST_TOO_LARGE",
@@ -44,7 +45,8 @@ pub(super) fn name(code: Code) -> Cow<'static, str> {
     })
 }
 
-/// Converts a name like `NotEnoughReplicas` to `NOT_ENOUGH_REPLICAS`. librdkafka's internal codes begin with `_`.
+/// Converts a name like `NotEnoughReplicas` to `NOT_ENOUGH_REPLICAS`. librdkafka's internal codes
+/// begin with `_`.
 fn upper_snake_case(code: Code) -> String {
     // The codes of Kafka's protocol start at -1, and librdkafka's own are below that.
     let is_internal = (code as i32) < -1;
@@ -79,7 +81,8 @@ pub(super) fn too_large_for_client(size: usize) -> Failure {
         .fix("raise the source's `max_event_size`, which determines that limit")
 }
 
-/// The brokers and the identity of a sink, which its error messages and suggested commands must name.
+/// The brokers and the identity of a sink, which its error messages and suggested commands must
+/// name.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorContext {
     /// The bootstrap servers, comma-separated.
@@ -140,8 +143,9 @@ impl ErrorContext {
         shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
-    /// Reports an event of `size` bytes that exceeds its topic's `limit`. `max_event_size` is the largest event that the source
-    /// allows. The fix raises the topic's limit enough for that size too, so that a still larger event needs no second change.
+    /// Reports an event of `size` bytes that exceeds its topic's `limit`. `max_event_size` is the
+    /// largest event that the source allows. The fix raises the topic's limit enough for that
+    /// size too, so that a still larger event needs no second change.
     pub(super) fn too_large(
         &self,
         topic: &str,
@@ -149,8 +153,8 @@ impl ErrorContext {
         limit: &SizeLimit,
         max_event_size: usize,
     ) -> Failure {
-        // Both `max.message.bytes` and `segment.bytes` limit a batch. These are the names of the exceeded settings, and the
-        // lowest of their values if it is known.
+        // Both `max.message.bytes` and `segment.bytes` limit a batch. These are the names of the
+        // exceeded settings, and the lowest of their values if it is known.
         let (settings, bytes) = limit.settings_to_raise(size);
         let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
         let message = format!(
@@ -168,13 +172,14 @@ impl ErrorContext {
         self.rejection(FailureClass::Poison, "rejected the event", topic, failed)
     }
 
-    /// Reports a topic that has rejected one event after another as invalid, so that the topic is taken to be at fault rather
-    /// than the events. `failed` is the latest of them.
+    /// Reports a topic that has rejected one event after another as invalid, so that the topic is
+    /// taken to be at fault rather than the events. `failed` is the latest of them.
     pub(super) fn topic_rejects_all(&self, topic: &str, failed: &FailedDelivery) -> Failure {
         self.rejection(FailureClass::Fixable, "rejects all events", topic, failed)
     }
 
-    /// Builds the failure "topic `name` `verb_phrase`: reason" for a record that the broker has found invalid.
+    /// Builds the failure "topic `name` `verb_phrase`: reason" for a record that the broker has
+    /// found invalid.
     fn rejection(
         &self,
         class: FailureClass,
@@ -197,8 +202,9 @@ impl ErrorContext {
         ))
     }
 
-    /// Reports an event that the sink does not send for now, because its topic has just rejected an event of at most this size
-    /// as too large. The limit applies after compression, and this event may compress better, so the failure is transient.
+    /// Reports an event that the sink does not send for now, because its topic has just rejected an
+    /// event of at most this size as too large. The limit applies after compression, and this
+    /// event may compress better, so the failure is transient.
     pub(super) fn possibly_too_large(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
@@ -207,9 +213,10 @@ impl ErrorContext {
         .code("maybe_too_large")
     }
 
-    /// Reports an event above Azure Event Hubs' request limit, after the brokers did not answer a request of such a size. Event
-    /// Hubs closes the connection in that case instead of returning an error. A network fault looks the same, so the failure
-    /// is transient and the event is never dropped.
+    /// Reports an event above Azure Event Hubs' request limit, after the brokers did not answer a
+    /// request of such a size. Event Hubs closes the connection in that case instead of
+    /// returning an error. A network fault looks the same, so the failure is transient and the
+    /// event is never dropped.
     pub(super) fn large_request_unanswered(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the request size limit of brokers `{}`, which did \
@@ -257,7 +264,8 @@ impl ErrorContext {
                  the service supports; the topic needs the record format of Kafka 0.11 or later"
                     .to_owned(),
             ),
-            // A retry has the same timestamp, so an old event is rejected until the topic's limits are raised.
+            // A retry has the same timestamp, so an old event is rejected until the topic's limits
+            // are raised.
             Code::InvalidTimestamp => {
                 let before = "message.timestamp.before.max.ms";
                 let after = "message.timestamp.after.max.ms";
@@ -280,12 +288,14 @@ impl ErrorContext {
                 return Failure::fixable(message).code(name(code));
             }
         };
-        // Kafka and librdkafka have several codes for a missing topic. Operators always see the same one.
+        // Kafka and librdkafka have several codes for a missing topic. Operators always see the
+        // same one.
         let code = if is_missing(code) { Code::UnknownTopicOrPartition } else { code };
         Failure::fixable(message).fix(fix).code(name(code))
     }
 
-    /// Explains an error of the client or its connections, which concerns no single topic. `reason` is librdkafka's text.
+    /// Explains an error of the client or its connections, which concerns no single topic. `reason`
+    /// is librdkafka's text.
     pub(super) fn client_failure(&self, code: Code, reason: &str) -> Failure {
         let brokers = &self.brokers;
         let fixable = |what: &str, fix: &str| {
@@ -336,15 +346,17 @@ impl ErrorContext {
                 };
                 Failure::fixable("not authorized for idempotent writes").fix(allow)
             }
-            // The sink itself sets this code if librdkafka reports a success without an offset. librdkafka has then only
-            // inferred the write from that of a later batch, which proves nothing.
+            // The sink itself sets this code if librdkafka reports a success without an offset.
+            // librdkafka has then only inferred the write from that of a later batch,
+            // which proves nothing.
             Code::NoOffset => Failure::transient(format!(
                 "brokers `{brokers}` did not confirm a write with its offset, so it is repeated"
             )),
             Code::AllBrokersDown => {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
-            // A restarting broker causes the same error texts as a wrong protocol, so the failure stays transient.
+            // A restarting broker causes the same error texts as a wrong protocol, so the failure
+            // stays transient.
             Code::BrokerTransportFailure if suggests_protocol_mismatch(reason) => {
                 transient().fix("if this persists, check the port and `security.protocol`")
             }
@@ -372,8 +384,8 @@ fn allow_in_iam(operations: &[&str], resource: &str) -> String {
     format!("allow {} on {resource} in the IAM policy of the relay's role", actions.join(" and "))
 }
 
-/// Amazon MSK refuses a connection above its rate limit as a failed login. Only the text distinguishes that from a
-/// rejected identity.
+/// Amazon MSK refuses a connection above its rate limit as a failed login. Only the text
+/// distinguishes that from a rejected identity.
 fn is_connection_rate_limit(reason: &str) -> bool {
     reason.contains("Too many connects")
 }
@@ -386,8 +398,8 @@ fn asks_for_certificate(reason: &str) -> bool {
         .any(|text| reason.contains(text))
 }
 
-/// Whether librdkafka's text suggests a TLS client on a plaintext listener, or the reverse. Such a connection ends
-/// during the handshake or the first request.
+/// Whether librdkafka's text suggests a TLS client on a plaintext listener, or the reverse. Such a
+/// connection ends during the handshake or the first request.
 fn suggests_protocol_mismatch(reason: &str) -> bool {
     ["listener?", "in state SSL_HANDSHAKE", "in state APIVERSION_QUERY"]
         .iter()
@@ -400,7 +412,8 @@ mod tests {
     use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
     use crate::sink::{DeliveryId, Lane};
 
-    /// An operator must be able to paste a fix into a shell, even if a name contains shell metacharacters, as `AWKWARD_NAMES` do.
+    /// An operator must be able to paste a fix into a shell, even if a name contains shell
+    /// metacharacters, as `AWKWARD_NAMES` do.
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
@@ -409,8 +422,9 @@ mod tests {
                 user: Some(name.to_owned()),
                 ..ErrorContext::default()
             };
-            // This runs the failure's fix in a shell with stubs for Kafka's tools, and checks the arguments that the tool
-            // receives. In `arguments`, `@` is a placeholder for the name, which may contain shell metacharacters.
+            // This runs the failure's fix in a shell with stubs for Kafka's tools, and checks the
+            // arguments that the tool receives. In `arguments`, `@` is a placeholder
+            // for the name, which may contain shell metacharacters.
             let assert_fix_runs = |failure: Failure, tool: &str, arguments: &str| {
                 let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
                 let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
@@ -437,7 +451,8 @@ mod tests {
             assert_fix_runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
-            // The suggested limit is the event's size plus a margin of one eighth and 1,024 bytes: 8 + 1 + 1,024.
+            // The suggested limit is the event's size plus a margin of one eighth and 1,024 bytes:
+            // 8 + 1 + 1,024.
             let size = 8;
             let max_event_size = size;
             let large = context.too_large(name, size, &SizeLimit::default(), max_event_size);
@@ -477,14 +492,16 @@ mod tests {
     fn the_connection_rate_limit_of_msk_is_transient() {
         let reason =
             "sasl_ssl://b:9098/1: SASL authentication error: [446c81dc]: Too many connects";
-        // The rate limit must be recognized without `uses_iam` too, because a configured command can supply MSK's token.
+        // The rate limit must be recognized without `uses_iam` too, because a configured command
+        // can supply MSK's token.
         for uses_iam in [true, false] {
             let context = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
             for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
                 let failure = context.client_failure(code, reason);
                 assert_eq!(failure.class(), FailureClass::Transient);
                 assert!(failure.to_string().contains("rate of new connections"), "{failure}");
-                // The fix must not send the operator to the IAM policy, as it does for a rejected identity.
+                // The fix must not send the operator to the IAM policy, as it does for a rejected
+                // identity.
                 assert!(!failure.known_fix().unwrap().contains("policy"));
 
                 let denied = context.client_failure(code, "[446c81dc]: Access denied");

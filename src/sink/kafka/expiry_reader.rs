@@ -46,12 +46,14 @@ pub(super) fn spawn(shared: &Arc<Shared>, stated_expiry: Option<Duration>) -> io
 }
 
 struct ExpiryReader {
-    /// The sink's state. No strong reference is held during a request or a wait, as it would keep a stopped sink alive.
+    /// The sink's state. No strong reference is held during a request or a wait, as it would keep
+    /// a stopped sink alive.
     sink: Weak<Shared>,
     stated_expiry: Option<Duration>,
     /// How many consecutive readings have failed or were incomplete.
     retries: u32,
-    /// Whether the advice on how to make the expiry known has been logged, which happens only once.
+    /// Whether the advice on how to make the expiry known has been logged, which happens only
+    /// once.
     has_logged_advice: bool,
 }
 
@@ -80,12 +82,14 @@ impl ExpiryReader {
         }
     }
 
-    /// Whether the sink still exists, and currently reports to the relay that it is connected to the cluster.
+    /// Whether the sink still exists, and currently reports to the relay that it is connected to
+    /// the cluster.
     fn is_connected(&self) -> bool {
         self.sink.upgrade().is_some_and(|shared| shared.mailbox.is_connected())
     }
 
-    /// Requests the expiry from every broker. Returns `None` if the brokers cannot be listed, or the sink is gone.
+    /// Requests the expiry from every broker. Returns `None` if the brokers cannot be listed, or
+    /// the sink is gone.
     fn read(&self) -> Option<ExpiryReading> {
         let admin = self.sink.upgrade()?.create_admin_client().ok()?;
         let metadata = admin.metadata().ok()?;
@@ -96,8 +100,9 @@ impl ExpiryReader {
         let shared = self.sink.upgrade()?;
         // Redpanda is recognized by the cluster's ID, which the metadata has just supplied.
         shared.identify_cluster(admin.client.inner());
-        // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
-        // It can therefore forget a producer at any time, whatever expiry is configured.
+        // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any
+        // sequence number (see its `rm_stm.cc`). It can therefore forget a producer at any
+        // time, whatever expiry is configured.
         if shared.cluster.get().is_some_and(properties::is_redpanda) {
             return Some(ExpiryReading {
                 shortest: ProducerExpiry::Unpredictable,
@@ -130,7 +135,8 @@ impl ExpiryReader {
         READ_INTERVAL
     }
 
-    /// Counts a failure to list the brokers, and warns if that persists. Returns the delay before the next reading.
+    /// Counts a failure to list the brokers, and warns if that persists. Returns the delay before
+    /// the next reading.
     fn on_missing_metadata(&mut self, shared: &Shared) -> Duration {
         let delay = self.next_backoff();
         let is_unknown = *shared.producer_expiry.lock() == ProducerExpiry::Unknown;
@@ -164,8 +170,9 @@ impl ExpiryReading {
             let expiry = match response {
                 // The client reports a denied request as a success without settings.
                 Ok(settings) if settings.is_empty() => ProducerExpiry::Unknown,
-                // A Kafka-compatible service may lack the setting, or `DescribeConfigs` altogether. Its users then cannot
-                // lower the expiry, so Kafka's default is assumed.
+                // A Kafka-compatible service may lack the setting, or `DescribeConfigs` altogether.
+                // Its users then cannot lower the expiry, so Kafka's default is
+                // assumed.
                 Ok(settings) => {
                     configured_expiry(settings).unwrap_or(ProducerExpiry::KAFKA_DEFAULT)
                 }
@@ -182,7 +189,8 @@ impl ExpiryReading {
     }
 }
 
-/// Returns the expiry in a broker's settings. Before Kafka 3.4, the setting for transactional IDs also applied to producer IDs.
+/// Returns the expiry in a broker's settings. Before Kafka 3.4, the setting for transactional IDs
+/// also applied to producer IDs.
 fn configured_expiry(broker: &TopicSettings) -> Option<ProducerExpiry> {
     number(broker, "producer.id.expiration.ms")
         .or_else(|| number(broker, "transactional.id.expiration.ms"))

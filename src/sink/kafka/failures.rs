@@ -32,8 +32,9 @@ impl FailedDelivery {
         topic_index
     }
 
-    /// Whether the error suggests that a compacted topic rejected the event for its null key. Kafka answers `INVALID_RECORD`,
-    /// or before version 2.4 `CORRUPT_MESSAGE`, which the `rdkafka` crate calls `InvalidMessage`.
+    /// Whether the error suggests that a compacted topic rejected the event for its null key. Kafka
+    /// answers `INVALID_RECORD`, or before version 2.4 `CORRUPT_MESSAGE`, which the `rdkafka`
+    /// crate calls `InvalidMessage`.
     pub(super) fn lacks_key(&self) -> bool {
         !self.has_key && matches!(self.code, Code::InvalidRecord | Code::InvalidMessage)
     }
@@ -47,30 +48,33 @@ pub(super) fn is_size_error(code: Code) -> bool {
 /// The events of rejected batches, each with its lane.
 pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 
-/// Removes the acknowledged event `id` from the suspects, together with the earlier suspects of its lane.
+/// Removes the acknowledged event `id` from the suspects, together with the earlier suspects of its
+/// lane.
 ///
-/// A lane is sent in order, so an earlier suspect that still has no outcome was not sent again: the relay holds it behind a
-/// rejected event of the same key. The search for the culprit would wait for it in vain.
+/// A lane is sent in order, so an earlier suspect that still has no outcome was not sent again: the
+/// relay holds it behind a rejected event of the same key. The search for the culprit would wait
+/// for it in vain.
 pub(super) fn clear_suspects_up_to(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
     suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
 
-/// The causes of a producer's failures. Topics are identified by their index in the sink's list of topics.
+/// The causes of a producer's failures. Topics are identified by their index in the sink's list of
+/// topics.
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
     /// The events that were rejected individually.
     pub(super) culprits: Vec<FailedDelivery>,
     /// The events of batches that were rejected as a whole.
     pub(super) suspects: Suspects,
-    /// The topics that reported a size error, each with the size in bytes of its largest rejected batch of several
-    /// events. The size is 0 if only single events were rejected.
+    /// The topics that reported a size error, each with the size in bytes of its largest rejected
+    /// batch of several events. The size is 0 if only single events were rejected.
     pub(super) too_large: BTreeMap<u32, usize>,
     /// The topics that reject all writes, each with its error code.
     pub(super) closed_topics: BTreeMap<u32, Code>,
     /// The code of a failure that neither an event nor a topic has caused.
     pub(super) unexplained: Option<Code>,
-    /// The error codes for the sink to count in the metrics. Those of culprits are left out, because the relay counts an error
-    /// itself when the sink reports an event as rejected.
+    /// The error codes for the sink to count in the metrics. Those of culprits are left out,
+    /// because the relay counts an error itself when the sink reports an event as rejected.
     pub(super) codes: Vec<Code>,
 }
 
@@ -81,9 +85,11 @@ impl Diagnosis {
         let mut rejected_by_lane: BTreeMap<Lane, Vec<FailedDelivery>> = BTreeMap::new();
         for failed in failures {
             match failed.code {
-                // The event is not at fault: it was purged, or shared a batch with an invalid record (KIP-467).
+                // The event is not at fault: it was purged, or shared a batch with an invalid
+                // record (KIP-467).
                 Code::PurgeQueue | Code::PurgeInflight | Code::InvalidDifferentRecord => continue,
-                // The broker will never take the batch as it is: some event in it is a poison event.
+                // The broker will never take the batch as it is: some event in it is a poison
+                // event.
                 Code::MessageSizeTooLarge
                 | Code::MessageBatchTooLarge
                 | Code::InvalidMessage
@@ -125,7 +131,8 @@ impl Diagnosis {
         } else {
             self.suspects.extend(batch.iter().map(|failed| (failed.id, failed.lane)));
             self.codes.extend(batch.iter().map(|failed| failed.code));
-            // This is the size of one batch with all these events, which share a single batch header.
+            // This is the size of one batch with all these events, which share a single batch
+            // header.
             size = size::batch_of_all(batch.iter().map(|failed| failed.size));
         }
         if let Some(failed) = batch.iter().find(|failed| is_size_error(failed.code)) {
@@ -134,10 +141,12 @@ impl Diagnosis {
         }
     }
 
-    /// Adds the new suspects, and removes the culprits. `is_closed` takes a topic's index, and returns whether that topic
-    /// rejects all writes. The suspects of such a topic are removed too, because sending them would reveal nothing.
+    /// Adds the new suspects, and removes the culprits. `is_closed` takes a topic's index, and
+    /// returns whether that topic rejects all writes. The suspects of such a topic are removed
+    /// too, because sending them would reveal nothing.
     ///
-    /// The other suspects in a culprit's lane remain, because the batch may have held a second culprit.
+    /// The other suspects in a culprit's lane remain, because the batch may have held a second
+    /// culprit.
     pub(super) fn update_suspects(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
         suspects.extend(&self.suspects);
         for culprit in &self.culprits {
@@ -220,8 +229,9 @@ mod tests {
         Diagnosis { culprits, ..Diagnosis::default() }.update_suspects(&mut suspects, |_| false);
         assert_eq!(remaining(&suspects), [2, 3, 4]);
 
-        // Event 9 of the same lane is acknowledged. Event 2 was therefore not sent again, but waits behind the rejected
-        // event 1, and is no longer a suspect. Event 3 is then cleared by its own acknowledgement.
+        // Event 9 of the same lane is acknowledged. Event 2 was therefore not sent again, but waits
+        // behind the rejected event 1, and is no longer a suspect. Event 3 is then cleared
+        // by its own acknowledgement.
         clear_suspects_up_to(&mut suspects, DeliveryId(9), lane((0, 0)));
         assert_eq!(remaining(&suspects), [3, 4], "the second has left its lane with the first");
         clear_suspects_up_to(&mut suspects, DeliveryId(3), lane((0, 1)));

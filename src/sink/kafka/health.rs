@@ -1,4 +1,5 @@
-//! Decides whether the cluster is reachable, whether a partition hangs or is only slow, and when to replace the producer.
+//! Decides whether the cluster is reachable, whether a partition hangs or is only slow, and when to
+//! replace the producer.
 //!
 //! A leader *serves* a partition when it acknowledges one of its events.
 //!
@@ -19,29 +20,34 @@ use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stalled partition may wait. If its leader was silent for all that time, the producers are replaced. If the leader has
-/// served other partitions, this one is judged [`StallVerdict::Starved`]. A longer `socket.timeout.ms` takes precedence.
+/// How long a stalled partition may wait. If its leader was silent for all that time, the producers
+/// are replaced. If the leader has served other partitions, this one is judged
+/// [`StallVerdict::Starved`]. A longer `socket.timeout.ms` takes precedence.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a search among suspects may continue without a change in their number.
 const ISOLATION_TIMEOUT: Duration = PROGRESS_TIMEOUT;
-/// How long an entry stays in [`BrokerActivity::served_waits`], from which a busy leader's normal delay is estimated.
+/// How long an entry stays in [`BrokerActivity::served_waits`], from which a busy leader's normal
+/// delay is estimated.
 const SERVED_WAIT_MAX_AGE: Duration = PROGRESS_TIMEOUT;
-/// Partitions that do not share a request are served in turn, so a long wait for a busy leader can be normal. A wait counts as normal up to
-/// this multiple of the longest one that the leader has recently ended with an acknowledgement. For example, if a partition was served
-/// after 20 s, others may wait 80 s.
+/// Partitions that do not share a request are served in turn, so a long wait for a busy leader can
+/// be normal. A wait counts as normal up to this multiple of the longest one that the leader has
+/// recently ended with an acknowledgement. For example, if a partition was served after 20 s,
+/// others may wait 80 s.
 const MAX_QUEUE_WAIT_FACTOR: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
-/// When the producer's lookups fail, the sink tests the brokers with a new client. If they keep answering such clients for this long,
-/// the producer is replaced, because librdkafka stops connecting for good after a metadata response that lists no brokers. A shorter
-/// time would not prove that, as a working librdkafka waits up to 15 s between two attempts to connect.
+/// When the producer's lookups fail, the sink tests the brokers with a new client. If they keep
+/// answering such clients for this long, the producer is replaced, because librdkafka stops
+/// connecting for good after a metadata response that lists no brokers. A shorter time would not
+/// prove that, as a working librdkafka waits up to 15 s between two attempts to connect.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
-/// Isolation ends if no suspect's partition has had an event in flight for this long. The relay has then presumably parked the remaining
-/// suspects, so waiting for their outcomes is pointless.
+/// Isolation ends if no suspect's partition has had an event in flight for this long. The relay has
+/// then presumably parked the remaining suspects, so waiting for their outcomes is pointless.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a producer is replaced. Slowness is no reason, because a replacement duplicates the events in flight.
+/// Why a producer is replaced. Slowness is no reason, because a replacement duplicates the events
+/// in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Replacement {
     /// A delivery failed, or the producer did.
@@ -50,9 +56,11 @@ pub(super) enum Replacement {
     TimedOut,
     /// The producer reaches no broker, although another client does.
     Disconnected,
-    /// No delivery has failed, but the sink needs new producers, for example with a smaller batch size that fits a topic's limit.
+    /// No delivery has failed, but the sink needs new producers, for example with a smaller batch
+    /// size that fits a topic's limit.
     Planned,
-    /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers, so it cannot be used again.
+    /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers,
+    /// so it cannot be used again.
     Withdrawn,
 }
 
@@ -76,7 +84,8 @@ enum Reachability {
         since: Instant,
         /// When the latest lookup failed.
         last: Instant,
-        /// Since when brokers have answered another client of this sink, which suggests that only the producer is disconnected.
+        /// Since when brokers have answered another client of this sink, which suggests that only
+        /// the producer is disconnected.
         others_answered_since: Option<Instant>,
     },
 }
@@ -88,7 +97,8 @@ enum Admission {
     Open,
     /// The relay has taken its events back. Nothing is accepted until a broker answers.
     Withdrawn,
-    /// A broker has answered since the withdrawal. Events are accepted again once the monitor calls [`ProducerHealth::resume`].
+    /// A broker has answered since the withdrawal. Events are accepted again once the monitor calls
+    /// [`ProducerHealth::resume`].
     Resuming,
 }
 
@@ -104,8 +114,9 @@ struct Isolation {
 
 #[derive(Debug, Default)]
 struct BrokerActivity {
-    /// How long partitions have recently waited for this broker's acknowledgements. The key is the length of a wait in seconds, and the
-    /// value is when a wait of that length last ended, so that old entries can be removed.
+    /// How long partitions have recently waited for this broker's acknowledgements. The key is the
+    /// length of a wait in seconds, and the value is when a wait of that length last ended, so
+    /// that old entries can be removed.
     served_waits: BTreeMap<u64, Instant>,
     acknowledged_at: Option<Instant>,
     throttled_until: Option<Instant>,
@@ -132,7 +143,8 @@ pub(super) struct ProducerHealth {
 }
 
 impl Replacement {
-    /// The value of the log field `why`. Some differ from the variant's name, to stay compatible with earlier releases.
+    /// The value of the log field `why`. Some differ from the variant's name, to stay compatible
+    /// with earlier releases.
     pub(super) fn log_name(self) -> &'static str {
         match self {
             Self::Failed => "Failed",
@@ -163,7 +175,8 @@ impl ProducerHealth {
         waits.insert(wait.as_secs(), now);
     }
 
-    /// Whether a partition's wait of `age` can be explained by its leader being busy acknowledging other partitions.
+    /// Whether a partition's wait of `age` can be explained by its leader being busy acknowledging
+    /// other partitions.
     pub(super) fn is_queueing(&self, leader: i32, age: Duration, now: Instant) -> bool {
         let Some(broker) = self.brokers.get(&leader) else { return false };
         let is_serving = broker.acknowledged_at.is_some_and(|at| now < at + STALL_TIMEOUT);
@@ -188,10 +201,12 @@ impl ProducerHealth {
         self.brokers.values().any(|it| it.is_throttled(now))
     }
 
-    /// Judges a partition of `leader` that has been stalled for `age`, and requests a replacement if the leader has timed out.
+    /// Judges a partition of `leader` that has been stalled for `age`, and requests a replacement
+    /// if the leader has timed out.
     pub(super) fn on_stall(&mut self, leader: i32, age: Duration, now: Instant) -> StallVerdict {
         let broker = self.brokers.entry(leader).or_default();
-        // The silence counts from the leader's last acknowledgement or throttling, or from the start of the stall if that is later.
+        // The silence counts from the leader's last acknowledgement or throttling, or from the
+        // start of the stall if that is later.
         let active_at =
             [broker.acknowledged_at, broker.throttled_until].into_iter().flatten().max();
         let silence = active_at.map_or(age, |at| age.min(now.saturating_duration_since(at)));
@@ -208,11 +223,12 @@ impl ProducerHealth {
         StallVerdict::Hanging
     }
 
-    /// Handles a partition that has been stalled for `age` while the pool has several producers. It requests a replacement if the stall has
-    /// timed out, and no broker is throttling.
+    /// Handles a partition that has been stalled for `age` while the pool has several producers. It
+    /// requests a replacement if the stall has timed out, and no broker is throttling.
     ///
-    /// This covers a leader at its connection limit, which serves the producers that are connected, but lets no further producer connect.
-    /// [`Self::on_stall`] would request no replacement then, because the leader is not silent. It might not even be called, because it needs
+    /// This covers a leader at its connection limit, which serves the producers that are connected,
+    /// but lets no further producer connect. [`Self::on_stall`] would request no replacement
+    /// then, because the leader is not silent. It might not even be called, because it needs
     /// a successful lookup, and the leader may refuse the lookup's connection too.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
         if age >= self.pool_timeout() && !self.is_throttled(now) {
@@ -220,8 +236,9 @@ impl ProducerHealth {
         }
     }
 
-    /// Requests a replacement if a leader has hung for the socket timeout, without waiting for `PROGRESS_TIMEOUT`. The events for that
-    /// leader fill the relay's window and hold up all others, and the relay can park them only after a replacement has purged them.
+    /// Requests a replacement if a leader has hung for the socket timeout, without waiting for
+    /// `PROGRESS_TIMEOUT`. The events for that leader fill the relay's window and hold up all
+    /// others, and the relay can park them only after a replacement has purged them.
     pub(super) fn on_window_full(&mut self, now: Instant) {
         let mut hanging = self.brokers.values().filter_map(|it| it.hanging_since);
         if self.is_available() && hanging.any(|since| now >= since + self.socket_timeout) {
@@ -237,7 +254,8 @@ impl ProducerHealth {
         }
     }
 
-    /// Forgets which leaders hang, until [`Self::on_stall`] judges them again. After an outage or a replacement, the old verdicts may be wrong.
+    /// Forgets which leaders hang, until [`Self::on_stall`] judges them again. After an outage or a
+    /// replacement, the old verdicts may be wrong.
     pub(super) fn forget_hanging_leaders(&mut self) {
         for broker in self.brokers.values_mut() {
             broker.hanging_since = None;
@@ -254,9 +272,10 @@ impl ProducerHealth {
         was_unreachable
     }
 
-    /// Whether recent acknowledgements or throttling show that the cluster is reachable, although a lookup timed out. The lookup may have
-    /// waited behind deliveries, or have reached the one broker that hangs. `timeout` is how long it waited. `used_producer` is whether it
-    /// shared the producer's connection, because only then can the producer's throttling have delayed it.
+    /// Whether recent acknowledgements or throttling show that the cluster is reachable, although a
+    /// lookup timed out. The lookup may have waited behind deliveries, or have reached the one
+    /// broker that hangs. `timeout` is how long it waited. `used_producer` is whether it shared
+    /// the producer's connection, because only then can the producer's throttling have delayed it.
     pub(super) fn explains_lookup_timeout(
         &self,
         timeout: Duration,
@@ -268,8 +287,9 @@ impl ProducerHealth {
         was_throttled || acknowledgements.any(|at| now < at + timeout)
     }
 
-    /// Records a lookup that no broker answered. `others_answered` is whether a broker has answered another client of this sink. If that
-    /// continues for `DISCONNECTED_TIMEOUT`, a replacement is requested.
+    /// Records a lookup that no broker answered. `others_answered` is whether a broker has answered
+    /// another client of this sink. If that continues for `DISCONNECTED_TIMEOUT`, a replacement
+    /// is requested.
     pub(super) fn on_lookup_failed(&mut self, others_answered: bool, now: Instant) {
         let (since, first_answered_at) = match self.reachability {
             Reachability::Reachable => (now, None),
@@ -289,8 +309,8 @@ impl ProducerHealth {
         self.unreachable_since().is_some_and(|since| now >= since + UNREACHABLE_AFTER)
     }
 
-    /// Whether lookups are not failing, and the sink accepts events. One failed lookup makes this false, well before `is_unreachable`
-    /// holds.
+    /// Whether lookups are not failing, and the sink accepts events. One failed lookup makes this
+    /// false, well before `is_unreachable` holds.
     pub(super) fn is_available(&self) -> bool {
         matches!(self.reachability, Reachability::Reachable) && self.accepts_events()
     }
@@ -303,14 +323,16 @@ impl ProducerHealth {
         }
     }
 
-    /// Stops accepting events, and requests a replacement. The producer would otherwise send the withdrawn events when a broker
-    /// returns, although the relay has parked them and an operator may have skipped them.
+    /// Stops accepting events, and requests a replacement. The producer would otherwise send the
+    /// withdrawn events when a broker returns, although the relay has parked them and an
+    /// operator may have skipped them.
     pub(super) fn on_withdrawal(&mut self) {
         self.admission = Admission::Withdrawn;
         self.request_replacement(Replacement::Withdrawn);
     }
 
-    /// Accepts events again if a broker has answered since the withdrawal. Returns whether this call resumed the sink.
+    /// Accepts events again if a broker has answered since the withdrawal. Returns whether this
+    /// call resumed the sink.
     pub(super) fn resume(&mut self) -> bool {
         let resumes = self.admission == Admission::Resuming;
         if resumes {
@@ -328,8 +350,9 @@ impl ProducerHealth {
         if self.isolation.is_some() { Pace::OneByOne } else { Pace::SlowStart }
     }
 
-    /// Records how many `suspects` remain, and whether any of their partitions has an event in flight. Returns whether the search is over:
-    /// every suspect has an outcome or was parked, or the search makes no progress.
+    /// Records how many `suspects` remain, and whether any of their partitions has an event in
+    /// flight. Returns whether the search is over: every suspect has an outcome or was parked,
+    /// or the search makes no progress.
     pub(super) fn on_suspects(
         &mut self,
         suspects: usize,
@@ -358,8 +381,9 @@ impl ProducerHealth {
         self.replacement
     }
 
-    /// Counts a failed delivery that neither an event nor a topic has caused. Returns how many such failures preceded it since the last
-    /// acknowledgement, which determines the backoff before new producers are created. `acknowledged` is the sink's total of acknowledged events.
+    /// Counts a failed delivery that neither an event nor a topic has caused. Returns how many such
+    /// failures preceded it since the last acknowledgement, which determines the backoff before
+    /// new producers are created. `acknowledged` is the sink's total of acknowledged events.
     pub(super) fn on_unexplained_failure(&mut self, acknowledged: u64) -> u32 {
         let earlier =
             if acknowledged > self.acked_at_failure { 0 } else { self.unexplained_failures };
@@ -368,7 +392,8 @@ impl ProducerHealth {
         earlier
     }
 
-    /// Records that new producers start. If there are `suspects`, events are sent one by one to find the rejected one.
+    /// Records that new producers start. If there are `suspects`, events are sent one by one to
+    /// find the rejected one.
     pub(super) fn on_replaced(&mut self, suspects: usize, now: Instant) {
         self.replacement = None;
         self.isolation =

@@ -15,7 +15,8 @@ pub(super) struct HeldRecord {
     pub(super) topic: Arc<str>,
     /// The index, within the pool, of the producer that will send the event.
     pub(super) producer_index: usize,
-    /// The event is boxed to keep the entries small, because a partition's queue retains its capacity after it is drained.
+    /// The event is boxed to keep the entries small, because a partition's queue retains its
+    /// capacity after it is drained.
     pub(super) event: Box<RoutedEvent>,
 }
 

@@ -9,12 +9,14 @@ use siphasher::sip::SipHasher13;
 pub struct ClusterIdentity {
     /// The `cluster.id` that the brokers report.
     pub id: String,
-    /// A digest of the sink's `brokers`. A new ID at the same addresses can mean that the cluster was erased and rebuilt.
+    /// A digest of the sink's `brokers`. A new ID at the same addresses can mean that the cluster
+    /// was erased and rebuilt.
     pub brokers_digest: String,
 }
 
 impl ClusterIdentity {
-    /// `brokers` are the configured addresses, separated by commas. The digest is stored, so its computation must never change.
+    /// `brokers` are the configured addresses, separated by commas. The digest is stored, so its
+    /// computation must never change.
     pub(super) fn new(id: String, brokers: &str) -> Self {
         let mut addresses: Vec<&str> = brokers.split(',').collect();
         addresses.sort_unstable();

@@ -1,4 +1,5 @@
-//! Looks up topics for the Kafka sink's driver on a separate thread, because the brokers may answer slowly.
+//! Looks up topics for the Kafka sink's driver on a separate thread, because the brokers may answer
+//! slowly.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -19,7 +20,8 @@ use super::topic::Topic;
 use super::tracker::Gate;
 use super::usage::TopicUsage;
 
-/// If more topics than this are reactivated together, one request for all of the cluster's topics replaces their lookups.
+/// If more topics than this are reactivated together, one request for all of the cluster's topics
+/// replaces their lookups.
 const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 
 /// The result of looking up one topic. The lookup may have created the topic.
@@ -33,17 +35,18 @@ pub(super) struct LookupResult {
     pub(super) found: Result<Lookup, Code>,
     /// Whether the lookup used the producer's connection, which it shares with deliveries.
     pub(super) used_producer: bool,
-    /// Whether a broker answered a new client after the lookup had failed. It is `false` unless [`spawn_lookups`] was asked to
-    /// test that.
+    /// Whether a broker answered a new client after the lookup had failed. It is `false` unless
+    /// [`spawn_lookups`] was asked to test that.
     pub(super) others_answered: bool,
-    /// The topic's configuration. Reading it takes an admin client and another request, so it stays empty in the routine lookup
-    /// of a healthy topic.
+    /// The topic's configuration. Reading it takes an admin client and another request, so it
+    /// stays empty in the routine lookup of a healthy topic.
     pub(super) settings: TopicSettings,
 }
 
-/// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and at the end. It stops at the
-/// first lookup that no broker answers, because the others would time out too. With `test_new_client`, it then tests
-/// whether a broker answers a new client, which would show that only the producer is disconnected.
+/// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and
+/// at the end. It stops at the first lookup that no broker answers, because the others would time
+/// out too. With `test_new_client`, it then tests whether a broker answers a new client, which
+/// would show that only the producer is disconnected.
 pub(super) fn spawn_lookups(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
@@ -62,8 +65,8 @@ pub(super) fn spawn_lookups(
             if topic.lock().usage == TopicUsage::Retired {
                 continue;
             }
-            // The reference is weak, so that a long list does not keep a replaced producer alive. The driver will request
-            // the remaining lookups again.
+            // The reference is weak, so that a long list does not keep a replaced producer alive.
+            // The driver will request the remaining lookups again.
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
             let mut answer = LookupResult::fetch(&shared, topic, known, &producer, &admins);
@@ -86,8 +89,8 @@ pub(super) fn spawn_lookups(
     Ok(receiver)
 }
 
-/// Returns the metadata of all topics, by name, if many of `topics` were reactivated, and otherwise nothing. Without
-/// this, their events would wait for one round trip per topic.
+/// Returns the metadata of all topics, by name, if many of `topics` were reactivated, and otherwise
+/// nothing. Without this, their events would wait for one round trip per topic.
 fn prefetch_reactivated(
     producer: &Weak<Producer>,
     topics: &[Arc<Topic>],
@@ -104,18 +107,20 @@ fn prefetch_reactivated(
     HashMap::new()
 }
 
-/// The admin clients of one call to [`spawn_lookups`]. Each is created at its first use, and is `None` if that fails.
+/// The admin clients of one call to [`spawn_lookups`]. Each is created at its first use, and is
+/// `None` if that fails.
 #[derive(Default)]
 struct LookupAdmins {
     /// This client is for topics that may be created.
     creating: OnceCell<Option<Admin>>,
-    /// This client is for all other topics. Its lookups never make the brokers auto-create a missing topic.
+    /// This client is for all other topics. Its lookups never make the brokers auto-create a
+    /// missing topic.
     reading: OnceCell<Option<Admin>>,
 }
 
 impl LookupResult {
-    /// Looks up a topic unless its metadata was `prefetched`, creates it if it is missing and that is safe, and reads its
-    /// settings if they are needed.
+    /// Looks up a topic unless its metadata was `prefetched`, creates it if it is missing and that
+    /// is safe, and reads its settings if they are needed.
     fn fetch(
         shared: &Shared,
         topic: Arc<Topic>,
@@ -126,8 +131,9 @@ impl LookupResult {
         let (gate, was_stalled, needs_settings) = {
             let state = topic.lock();
             let was_stalled = state.tracker.stall.is_some();
-            // `min.insync.replicas` tells whether a stalled or suspended partition has enough replicas. If an event was ever
-            // too large for the topic, the settings also show whether its size limit has been raised since.
+            // `min.insync.replicas` tells whether a stalled or suspended partition has enough
+            // replicas. If an event was ever too large for the topic, the settings also
+            // show whether its size limit has been raised since.
             let needs_settings = was_stalled
                 || !state.suspended_partitions.is_empty()
                 || state.size_limit.was_ever_exceeded();
@@ -136,8 +142,9 @@ impl LookupResult {
         // The producer is throttled while a broker enforces a quota on it.
         let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
 
-        // A topic that was deleted while its gate was open is created again only after the gate has closed. Until then, the
-        // producer still has events for it. A new topic would accept them from any sequence number, which could reorder them.
+        // A topic that was deleted while its gate was open is created again only after the gate has
+        // closed. Until then, the producer still has events for it. A new topic would
+        // accept them from any sequence number, which could reorder them.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
             admins.creating.get_or_init(|| shared.create_admin_client().ok()).as_ref()
@@ -150,8 +157,8 @@ impl LookupResult {
         let used_producer = !is_producer_busy || admin.is_none();
         let found = match (prefetched, admin) {
             (Some(found), _) => Ok(found),
-            // A broker answers the requests of a connection in order. A lookup behind stalled deliveries would time out, and the
-            // broker would seem unreachable.
+            // A broker answers the requests of a connection in order. A lookup behind stalled
+            // deliveries would time out, and the broker would seem unreachable.
             (None, Some(admin)) if is_producer_busy => {
                 look_up_topic(admin.client.inner(), &topic.name)
             }

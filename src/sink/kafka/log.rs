@@ -1,7 +1,9 @@
-//! Reads records back from Kafka topics, for `pgoutbox verify` and `pgoutbox trace`. The relay itself never does that.
+//! Reads records back from Kafka topics, for `pgoutbox verify` and `pgoutbox trace`. The relay
+//! itself never does that.
 //!
-//! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned directly, and each is
-//! read over a *span* of offsets that is fixed beforehand, so that records written meanwhile are ignored.
+//! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned
+//! directly, and each is read over a *span* of offsets that is fixed beforehand, so that records
+//! written meanwhile are ignored.
 //!
 //! This file reads only the parts of a record that identify its event. `sample` reads whole
 //! records.
@@ -48,7 +50,8 @@ impl ConsumerContext for QuietContext {}
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
-    /// The background task that renews the SASL OAUTHBEARER token, if the sink logs in with tokens.
+    /// The background task that renews the SASL OAUTHBEARER token, if the sink logs in with
+    /// tokens.
     login: Option<Arc<LoginRenewal>>,
     error_context: ErrorContext,
     cluster: Option<ClusterIdentity>,
@@ -63,8 +66,9 @@ pub struct PartitionSpan {
     pub start: i64,
     /// The offset after the last record to read.
     pub end: i64,
-    /// Whether Kafka's retention may have deleted records that the caller of [`TopicLogs::spans`] asked for. That is so if the
-    /// span starts at the partition's oldest remaining record, and that record is not at offset 0.
+    /// Whether Kafka's retention may have deleted records that the caller of [`TopicLogs::spans`]
+    /// asked for. That is so if the span starts at the partition's oldest remaining record,
+    /// and that record is not at offset 0.
     pub is_truncated: bool,
 }
 
@@ -106,7 +110,8 @@ impl TopicLogs {
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
             .set("enable.partition.eof", "true")
-            // If Kafka's retention deletes the next record during a read, continue with the oldest remaining one.
+            // If Kafka's retention deletes the next record during a read, continue with the oldest
+            // remaining one.
             .set("auto.offset.reset", "earliest")
             .set("isolation.level", "read_committed")
             .set("queued.max.messages.kbytes", "16384");
@@ -135,7 +140,8 @@ impl TopicLogs {
         self.cluster.as_ref()
     }
 
-    /// Returns a topic's partition count, or 0 if the topic does not exist or access to it is denied.
+    /// Returns a topic's partition count, or 0 if the topic does not exist or access to it is
+    /// denied.
     pub fn partitions(&self, topic: &str) -> u32 {
         self.partitions.get(topic).copied().unwrap_or_default()
     }
@@ -145,13 +151,14 @@ impl TopicLogs {
         self.partitions.keys().map(String::as_str)
     }
 
-    /// Returns the partition that the relay chooses for this message key. For an event without a key, pass its ID.
+    /// Returns the partition that the relay chooses for this message key. For an event without a
+    /// key, pass its ID.
     pub fn partition_of(&self, topic: &str, key: &[u8]) -> u32 {
         partition::of_key(key, self.partitions(topic))
     }
 
-    /// Returns each partition's span from `since`, in milliseconds since the Unix epoch, to its current end. With `None`,
-    /// the spans cover all remaining records.
+    /// Returns each partition's span from `since`, in milliseconds since the Unix epoch, to its
+    /// current end. With `None`, the spans cover all remaining records.
     pub async fn spans(
         &self,
         topic: &str,
@@ -193,7 +200,8 @@ impl TopicLogs {
         Ok(spans)
     }
 
-    /// Reads the spans of a topic in the background, each in offset order. It stops early if the receiver is dropped.
+    /// Reads the spans of a topic in the background, each in offset order. It stops early if the
+    /// receiver is dropped.
     pub fn read(
         &self,
         topic: &str,
@@ -236,8 +244,9 @@ impl TopicLogs {
         Ok(())
     }
 
-    /// Passes the messages of `spans` to `on_message`, until that returns `false`. Each partition is paused at the end of its
-    /// span and never resumed, so do not use the same `client` for the same topic again.
+    /// Passes the messages of `spans` to `on_message`, until that returns `false`. Each partition
+    /// is paused at the end of its span and never resumed, so do not use the same `client` for
+    /// the same topic again.
     fn each_message(
         &self,
         client: &BaseConsumer<QuietContext>,
@@ -331,7 +340,8 @@ impl TopicRecord {
     }
 }
 
-/// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has no such record.
+/// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has
+/// no such record.
 fn first_offsets(
     client: &BaseConsumer<QuietContext>,
     topic: &str,
@@ -342,7 +352,8 @@ fn first_offsets(
         return Ok(Vec::new());
     }
 
-    // `offsets_for_times` takes timestamps in place of offsets, and negative values have special meanings.
+    // `offsets_for_times` takes timestamps in place of offsets, and negative values have special
+    // meanings.
     let mut wanted = TopicPartitionList::new();
     for span in spans {
         wanted.add_partition_offset(
@@ -363,12 +374,14 @@ fn first_offsets(
     Ok(spans.iter().map(first_offset).collect())
 }
 
-/// Starts to renew login tokens, and waits for the first. Returns `None` if the sink does not use tokens.
+/// Starts to renew login tokens, and waits for the first. Returns `None` if the sink does not use
+/// tokens.
 async fn start_token_renewal(
     config: &KafkaConfig,
     client_id: &str,
 ) -> Result<Option<Arc<LoginRenewal>>, Failure> {
-    // Without this check, `LoginRenewal` could start to watch a password file, and the wait below would last until it changes.
+    // Without this check, `LoginRenewal` could start to watch a password file, and the wait below
+    // would last until it changes.
     if config.tokens.is_none() {
         return Ok(None);
     }
@@ -401,8 +414,8 @@ fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
         .code(error::name(code))
 }
 
-/// Whether a consumer error ends the read. librdkafka retries after all others. Denied access to the consumer group is
-/// harmless, because no group is used.
+/// Whether a consumer error ends the read. librdkafka retries after all others. Denied access to
+/// the consumer group is harmless, because no group is used.
 fn is_permanent(code: Code) -> bool {
     matches!(code, Code::TopicAuthorizationFailed | Code::UnknownPartition)
         || error::is_missing(code)

@@ -1,8 +1,8 @@
-//! Keeps the Kafka sink's rotating credentials up to date. A background task renews a token before it expires, or rereads
-//! a password from its file, and the sink's clients subscribe to the result.
+//! Keeps the Kafka sink's rotating credentials up to date. A background task renews a token before
+//! it expires, or rereads a password from its file, and the sink's clients subscribe to the result.
 //!
-//! The task runs even while the sink is idle. Deliveries therefore do not wait for a token, and a client already has the
-//! next one when a broker requires it to authenticate again.
+//! The task runs even while the sink is idle. Deliveries therefore do not wait for a token, and a
+//! client already has the next one when a broker requires it to authenticate again.
 
 use std::ffi::CString;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ use crate::primitives::failure::Failure;
 /// The fraction of a token's lifetime after which it is renewed.
 const RENEWAL_LIFETIME_FRACTION: f64 = 0.75;
 
-/// The backoff after a failure to obtain a token. Its first delay is also the shortest time between two renewals.
+/// The backoff after a failure to obtain a token. Its first delay is also the shortest time between
+/// two renewals.
 const TOKEN_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 
@@ -47,8 +48,8 @@ pub(super) struct LoginRenewal {
 /// The newest credentials, as the background task publishes them to the sink's clients.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LatestLogin {
-    /// This is `None` until the first token is obtained, or the password first changes. Clients get the initial password from
-    /// their properties.
+    /// This is `None` until the first token is obtained, or the password first changes. Clients
+    /// get the initial password from their properties.
     login: Option<Login>,
     /// Why the last attempt to obtain a token failed, if it did.
     failure: Option<Failure>,
@@ -61,7 +62,8 @@ impl Drop for LoginRenewal {
 }
 
 impl LoginRenewal {
-    /// Starts the task, or returns `None` if the sink has neither tokens nor a password file. `sink` is its name, for logs.
+    /// Starts the task, or returns `None` if the sink has neither tokens nor a password file.
+    /// `sink` is its name, for logs.
     pub(super) fn start(config: &KafkaConfig, sink: &str) -> Option<Self> {
         let (sender, newest) = watch::channel(LatestLogin::default());
         let config = config.clone();
@@ -107,7 +109,8 @@ impl LatestLogin {
     }
 }
 
-/// Obtains a SASL OAUTHBEARER token from the configured source, publishes it on `newest`, and repeats that before it expires.
+/// Obtains a SASL OAUTHBEARER token from the configured source, publishes it on `newest`, and
+/// repeats that before it expires.
 async fn renew_tokens(config: KafkaConfig, sink: String, newest: watch::Sender<LatestLogin>) {
     let mut failed_attempts = 0;
     loop {
@@ -134,7 +137,8 @@ async fn renew_tokens(config: KafkaConfig, sink: String, newest: watch::Sender<L
     }
 }
 
-/// Rereads the file behind `sasl.password`, and sends each new password. Clients get the first one from their properties.
+/// Rereads the file behind `sasl.password`, and sends each new password. Clients get the first one
+/// from their properties.
 async fn watch_password_file(
     file: PathBuf,
     config: KafkaConfig,
@@ -149,7 +153,8 @@ async fn watch_password_file(
         sleep(PASSWORD_CHECK_INTERVAL).await;
         // This name appears only in error messages, which are ignored here.
         let config_section = "sasl";
-        // A file that cannot be read is probably being replaced, so the current password stays in use.
+        // A file that cannot be read is probably being replaced, so the current password stays in
+        // use.
         let Ok(password) = password::look_up_async(&source, config_section).await else { continue };
         if last.as_ref() != Some(&password) {
             tracing::info!(%sink, "the Kafka password changed; new connections will use it");
@@ -160,13 +165,14 @@ async fn watch_password_file(
     }
 }
 
-/// Sets the SASL credentials for the client's future logins. It does nothing if either contains a NUL byte.
+/// Sets the SASL credentials for the client's future logins. It does nothing if either contains a
+/// NUL byte.
 #[expect(unsafe_code, reason = "rdkafka has no safe way")]
 fn set_password(client: &Client<impl ClientContext>, username: &str, password: &Secret) {
     let texts = [username, password.expose()].map(CString::new);
     let [Ok(username), Ok(password)] = texts else { return };
-    // SAFETY: The client outlives the call. Both strings are NUL-terminated, and librdkafka copies them. The caller owns
-    // the returned error, which is destroyed once unless it is null.
+    // SAFETY: The client outlives the call. Both strings are NUL-terminated, and librdkafka copies
+    // them. The caller owns the returned error, which is destroyed once unless it is null.
     unsafe {
         let error = rd_kafka_sasl_set_credentials(
             client.native_ptr(),

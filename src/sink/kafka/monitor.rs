@@ -18,8 +18,9 @@
 //! | `NeedsLookup`, `Unknown` | A lookup finds another partition count | `Open`, after any replacement of the producers | The count is adopted and announced |
 //! | `NeedsLookup` | A lookup is refused | `Unknown` | The producers are replaced |
 //!
-//! Whenever a lane with events in flight stops accepting events, the producers are replaced too, so that the relay gets those events back.
-//! Whenever a lane accepts events again, it is announced, because the relay would otherwise leave its events queued.
+//! Whenever a lane with events in flight stops accepting events, the producers are replaced too, so
+//! that the relay gets those events back. Whenever a lane accepts events again, it is announced,
+//! because the relay would otherwise leave its events queued.
 //!
 //! The monitor does no I/O, and its decisions depend only on its arguments, which include the time
 //! and the state of a topic. It is not quite pure: adopting a partition count makes the topic's
@@ -55,23 +56,27 @@ use super::health::ProducerHealth;
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
-/// The monitor of all topics of one sink. The shell calls a method for each input, and then collects the results with `take_actions`.
+/// The monitor of all topics of one sink. The shell calls a method for each input, and then
+/// collects the results with `take_actions`.
 pub(super) struct TopicMonitor {
     /// The state of the cluster and its brokers, and any pending request to replace the producers.
     pub(super) health: ProducerHealth,
     error_context: ErrorContext,
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
-    /// The topics that are reported as blocked, and the sink if it is, each with the condition that ends the block.
+    /// The topics that are reported as blocked, and the sink if it is, each with the condition
+    /// that ends the block.
     blocks: Blocks,
     /// Whether the relay has reported a full memory window since progress was last sampled. The
     /// events of a silent leader then hold up all others, so the producers are replaced after only
     /// the socket timeout.
     is_window_full: bool,
-    /// Whether the last sample found a stalled partition that is not merely waiting behind other partitions of a busy leader.
+    /// Whether the last sample found a stalled partition that is not merely waiting behind other
+    /// partitions of a busy leader.
     has_stall: bool,
-    /// The topics that were retired since the current producers were created, by their index in the sink's list of topics. librdkafka
-    /// keeps its state for them, so the producers are replaced once there are too many.
+    /// The topics that were retired since the current producers were created, by their index in
+    /// the sink's list of topics. librdkafka keeps its state for them, so the producers are
+    /// replaced once there are too many.
     retired_in_producers: BTreeSet<u32>,
     /// An upper bound on how long ago the relay read its oldest unconfirmed event.
     /// [`Self::retire_if_idle`] does not count this period as idle time.
@@ -84,10 +89,12 @@ pub(super) struct TopicMonitor {
 pub(super) struct ClientState {
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
-    /// Whether the pool has, or is about to have, producers besides the first. Lookups never use the additional producers. Those may
-    /// therefore be disconnected or have outdated metadata even after a successful lookup.
+    /// Whether the pool has, or is about to have, producers besides the first. Lookups never use
+    /// the additional producers. Those may therefore be disconnected or have outdated metadata
+    /// even after a successful lookup.
     pub(super) has_several_producers: bool,
-    /// The producers' recent connection or authentication error, if any. It is reported in place of a timeout, because it names the cause.
+    /// The producers' recent connection or authentication error, if any. It is reported in place
+    /// of a timeout, because it names the cause.
     pub(super) failure: Option<Failure>,
 }
 
@@ -95,15 +102,19 @@ pub(super) struct ClientState {
 pub(super) enum MonitorAction {
     /// Send these reports to the relay in one batch.
     Report(Vec<Report>),
-    /// Send `announcements`, a `Report::Relane` for each lane of the topic with index `topic`, so that the relay learns its partitions.
+    /// Send `announcements`, a `Report::Relane` for each lane of the topic with index `topic`, so
+    /// that the relay learns its partitions.
     Announce { topic: u32, announcements: Vec<Report> },
-    /// Deduct up to this much from each partition's wait for an acknowledgement, so that a cluster outage does not count as a stall.
+    /// Deduct up to this much from each partition's wait for an acknowledgement, so that a cluster
+    /// outage does not count as a stall.
     DeductOutage(Duration),
-    /// Stop sampling and looking up the topic with this index, until the relay has another event for it.
+    /// Stop sampling and looking up the topic with this index, until the relay has another event
+    /// for it.
     Retire(u32),
     /// Tell the relay that the sink is connected, because a broker has answered.
     MarkConnected,
-    /// Tell the relay that the sink is disconnected, because a lookup got no answer or could not start.
+    /// Tell the relay that the sink is disconnected, because a lookup got no answer or could not
+    /// start.
     MarkDisconnected,
     /// Log that the topic's partition count has changed.
     LogPartitionChange { topic: Arc<str>, from: usize, to: usize },
@@ -138,14 +149,15 @@ impl TopicMonitor {
         self.blocks.contains(whole_sink)
     }
 
-    /// Reports a topic, or with `None` the whole sink, as blocked. `until` is the condition that ends the block.
+    /// Reports a topic, or with `None` the whole sink, as blocked. `until` is the condition that
+    /// ends the block.
     pub(super) fn block(&mut self, topic: Option<&str>, failure: Failure, until: Until) {
         let blocked = self.blocks.set(topic, failure, until);
         self.report(vec![blocked]);
     }
 
-    /// Unblocks a topic, or with `None` the whole sink, if it was blocked with `Until::Cleared`. Any other `Until` waits for
-    /// acknowledgements, and such a block stays in place.
+    /// Unblocks a topic, or with `None` the whole sink, if it was blocked with `Until::Cleared`.
+    /// Any other `Until` waits for acknowledgements, and such a block stays in place.
     fn unblock(&mut self, topic: Option<&str>) {
         let unblocked = self.blocks.clear(topic);
         self.report(unblocked);

@@ -60,21 +60,22 @@ pub(super) struct MonitorShell {
     probe: Option<Receiver<ClusterProbeResult>>,
     /// Receives the answers of the running lookup round, if there is one.
     answers: Option<Receiver<LookupResult>>,
-    /// Receives the answers for retired topics that have events again. Those get rounds of their own, because a round with a
-    /// failing topic can take many seconds.
+    /// Receives the answers for retired topics that have events again. Those get rounds of their
+    /// own, because a round with a failing topic can take many seconds.
     reactivation_answers: Option<Receiver<LookupResult>>,
-    /// The running round's answers about stalled topics, which are handled together when it ends. Handling one at once could cause a
-    /// replacement. The other stalled topics would then have nothing in flight, and the causes of their stalls would go unreported.
+    /// The running round's answers about stalled topics, which are handled together when it ends.
+    /// Handling one at once could cause a replacement. The other stalled topics would then
+    /// have nothing in flight, and the causes of their stalls would go unreported.
     deferred_answers: Vec<LookupResult>,
-    /// Whether the pool has, or is about to have, more than one producer. The driver sets it before
-    /// each poll, for [`ClientState::has_several_producers`].
+    /// Whether the pool has, or is about to have, more than one producer. The driver sets it
+    /// before each poll, for [`ClientState::has_several_producers`].
     pub(super) has_several_producers: bool,
 }
 
 impl MonitorShell {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        // Before the first event, the sink knows only the topics that routes name without placeholders. Marking them as `Literal` keeps them
-        // from ever being retired.
+        // Before the first event, the sink knows only the topics that routes name without
+        // placeholders. Marking them as `Literal` keeps them from ever being retired.
         for topic in &shared.topics().list {
             topic.lock().usage = TopicUsage::Literal;
         }
@@ -106,7 +107,8 @@ impl MonitorShell {
         }
     }
 
-    /// Returns the monitor's record of the brokers' reachability and throttling, which also holds any request for a replacement.
+    /// Returns the monitor's record of the brokers' reachability and throttling, which also holds
+    /// any request for a replacement.
     pub(super) fn health(&mut self) -> &mut ProducerHealth {
         &mut self.monitor.health
     }
@@ -115,7 +117,8 @@ impl MonitorShell {
         self.monitor.cluster_state(self.shared.mailbox.is_connected(), Instant::now())
     }
 
-    /// Gives the results of finished lookups to the monitor, and starts those that are due. Returns how long the caller may wait.
+    /// Gives the results of finished lookups to the monitor, and starts those that are due. Returns
+    /// how long the caller may wait.
     pub(super) fn poll_lookups(&mut self, producers: &Producers) -> Duration {
         self.receive_activated_topics();
         self.receive_probe(producers);
@@ -129,7 +132,8 @@ impl MonitorShell {
         self.start_lookups(producers, now)
     }
 
-    /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the progress of each partition.
+    /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the
+    /// progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
         self.monitor.resume_if_answered();
@@ -142,8 +146,8 @@ impl MonitorShell {
         self.perform_actions();
     }
 
-    /// Retires idle topics, once per observation interval. The caller must keep the relay from sending meanwhile, or a retired topic could have
-    /// an event in flight.
+    /// Retires idle topics, once per observation interval. The caller must keep the relay from
+    /// sending meanwhile, or a retired topic could have an event in flight.
     pub(super) fn retire_idle_topics(&mut self) {
         let now = Instant::now();
         if now < self.next_retirement_check {
@@ -159,7 +163,8 @@ impl MonitorShell {
         self.perform_actions();
     }
 
-    /// Whether so many topics are retired that the producers should be replaced, to free librdkafka's state for them.
+    /// Whether so many topics are retired that the producers should be replaced, to free
+    /// librdkafka's state for them.
     pub(super) fn needs_new_producers(&self) -> bool {
         self.monitor.needs_new_producers(self.active_topics.len())
     }
@@ -173,7 +178,8 @@ impl MonitorShell {
         self.monitor.on_producers_created();
     }
 
-    /// Gives the monitor the throttle times that the producers' statistics have reported since the last call.
+    /// Gives the monitor the throttle times that the producers' statistics have reported since the
+    /// last call.
     pub(super) fn read_throttle_times(&mut self, now: Instant) {
         for (broker, delay) in self.shared.throttle_times.lock().take_delays() {
             self.monitor.health.on_throttled(broker, now + delay);
@@ -193,19 +199,22 @@ impl MonitorShell {
         self.monitor.on_purged();
     }
 
-    /// Stops accepting events for a topic that has rejected a write with `code`, until a lookup opens it again.
+    /// Stops accepting events for a topic that has rejected a write with `code`, until a lookup
+    /// opens it again.
     pub(super) fn close_topic(&mut self, topic: &Topic, code: Code) {
         topic.update(|topic| self.monitor.close(topic, code, Instant::now()));
         self.perform_actions();
     }
 
-    /// Reports the whole sink to the relay as blocked by `failure`, until the condition `until` is met.
+    /// Reports the whole sink to the relay as blocked by `failure`, until the condition `until` is
+    /// met.
     pub(super) fn block_sink(&mut self, failure: Failure, until: Until) {
         self.monitor.block(None, failure, until);
         self.perform_actions();
     }
 
-    /// Starts to monitor the topics that are new, or have had an event since their retirement, and makes their lookups due.
+    /// Starts to monitor the topics that are new, or have had an event since their retirement, and
+    /// makes their lookups due.
     fn receive_activated_topics(&mut self) {
         for topic in self.shared.topics().take_activated() {
             let now = Instant::now();
@@ -215,7 +224,8 @@ impl MonitorShell {
         }
     }
 
-    /// Samples the progress of every active topic, so that the monitor can detect stalls and recoveries.
+    /// Samples the progress of every active topic, so that the monitor can detect stalls and
+    /// recoveries.
     fn observe_topics(&mut self, producers: &Producers, now: Instant) {
         let mut samples = BTreeMap::new();
         for topic in self.active_topics.values() {
@@ -224,17 +234,18 @@ impl MonitorShell {
         }
 
         let client = self.client_state(producers);
-        // The monitor uses the total only to decide whether a blocked sink has made progress. Pass 0 otherwise, because summing the
-        // acknowledgements locks every topic, even retired ones.
+        // The monitor uses the total only to decide whether a blocked sink has made progress. Pass
+        // 0 otherwise, because summing the acknowledgements locks every topic, even retired
+        // ones.
         let total_acked =
             if self.monitor.is_sink_blocked() { self.shared.topics().acked() } else { 0 };
         self.monitor.on_observed(&samples, total_acked, &client, now);
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
-    /// Starts one lookup round for the reactivated (`NeedsLookup`) topics, and one for all other topics
-    /// that are due. Either is skipped while the previous round of its kind is running. Returns the
-    /// time until the next lookup is due.
+    /// Starts one lookup round for the reactivated (`NeedsLookup`) topics, and one for all other
+    /// topics that are due. Either is skipped while the previous round of its kind is running.
+    /// Returns the time until the next lookup is due.
     fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
         let is_connected = self.shared.mailbox.is_connected();
         // Never wait for longer than the interval between lookups of a topic with a problem.
@@ -257,7 +268,8 @@ impl MonitorShell {
             }
         }
 
-        // Routine refreshes go last in the round, and are limited to the topics with the oldest metadata.
+        // Routine refreshes go last in the round, and are limited to the topics with the oldest
+        // metadata.
         refreshes.sort_by_key(|(last_lookup, _)| *last_lookup);
         refreshes.truncate(MAX_REFRESHES_PER_ROUND);
         due.extend(refreshes.into_iter().map(|(_, topic)| topic));
@@ -273,7 +285,8 @@ impl MonitorShell {
         wait
     }
 
-    /// Looks up these topics, if there are any, on another thread. That thread wakes the driver for each answer, and when it ends.
+    /// Looks up these topics, if there are any, on another thread. That thread wakes the driver for
+    /// each answer, and when it ends.
     fn start_lookup_round(
         &mut self,
         due: Vec<Arc<Topic>>,
@@ -324,7 +337,8 @@ impl MonitorShell {
                 let client = self.client_state(producers);
                 self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
             }
-            // Ignore a failure if a topic has become active meanwhile, because its lookups give newer evidence. Also ignore a probe without a result.
+            // Ignore a failure if a topic has become active meanwhile, because its lookups give
+            // newer evidence. Also ignore a probe without a result.
             Ok(ClusterProbeResult::Failed { .. }) | Err(TryRecvError::Disconnected) => {}
         }
         self.probe = None;
@@ -387,7 +401,8 @@ impl MonitorShell {
                 let answer = TopicAnswer { gate, was_stalled, found, settings };
                 let client = self.client_state(producers);
                 topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
-                // A deleted topic still accepts events until it is retired, so make the retirement check due now.
+                // A deleted topic still accepts events until it is retired, so make the retirement
+                // check due now.
                 if topic.lock().usage == TopicUsage::Deleted {
                     self.next_retirement_check = now;
                 }
@@ -403,7 +418,8 @@ impl MonitorShell {
         self.perform_actions();
     }
 
-    /// Describes the current producers to the monitor, including their recent connection or authentication error, if any.
+    /// Describes the current producers to the monitor, including their recent connection or
+    /// authentication error, if any.
     fn client_state(&self, producers: &Producers) -> ClientState {
         ClientState {
             batch_size: producers.batch_size,
@@ -440,13 +456,16 @@ impl MonitorShell {
         }
     }
 
-    /// Sends `announcements`, the reports that tell the relay that a topic's partitions are known and accept events.
+    /// Sends `announcements`, the reports that tell the relay that a topic's partitions are known
+    /// and accept events.
     fn announce(&self, topic_index: u32, announcements: Vec<Report>) {
         let topics = self.shared.topics();
         let Some(topic) = topics.by_index(topic_index) else { return };
         self.shared.mailbox.put_all_numbered(announcements, |number| {
-            // `number` is the sequence number of the last of these reports. The sink assigns the topic's events to partitions only once the relay
-            // has read that far. An existing number is kept, because it means that the same partition count was announced before.
+            // `number` is the sequence number of the last of these reports. The sink assigns the
+            // topic's events to partitions only once the relay has read that far. An
+            // existing number is kept, because it means that the same partition count was announced
+            // before.
             topic.lock().announcement_number.get_or_insert(number);
         });
     }

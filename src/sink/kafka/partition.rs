@@ -1,10 +1,12 @@
 //! Maps keys to partitions as Kafka's Java client does, and converts between partitions and lanes.
 //!
-//! Java's default partitioner hashes over *all* partitions, with or without a leader, so a key's partition does not
-//! depend on which brokers are up. The Kafka sink computes the partition itself, instead of leaving that to librdkafka,
-//! so that an event's lane is known before the event is sent.
+//! Java's default partitioner hashes over *all* partitions, with or without a leader, so a key's
+//! partition does not depend on which brokers are up. The Kafka sink computes the partition itself,
+//! instead of leaving that to librdkafka, so that an event's lane is known before the event is
+//! sent.
 //!
-//! A lane's upper 32 bits are the topic's index in the sink's list of topics, and its lower 32 bits are the partition.
+//! A lane's upper 32 bits are the topic's index in the sink's list of topics, and its lower 32 bits
+//! are the partition.
 
 use crate::sink::Lane;
 
@@ -22,7 +24,8 @@ pub(super) fn lane(topic_index: u32, partition: u32) -> Lane {
     Lane((u64::from(topic_index) << 32) | u64::from(partition))
 }
 
-/// Returns the lane in which a topic's events wait until its partition count is known. Nothing is sent from this lane.
+/// Returns the lane in which a topic's events wait until its partition count is known. Nothing is
+/// sent from this lane.
 pub(super) fn waiting_lane(topic_index: u32) -> Lane {
     lane(topic_index, UNKNOWN_PARTITION)
 }
@@ -33,7 +36,8 @@ pub(super) fn topic_and_partition(Lane(lane): Lane) -> (u32, u32) {
     ((lane >> 32) as u32, lane as u32)
 }
 
-/// Computes the 32-bit Murmur2 hash, with the constants and steps of `org.apache.kafka.common.utils.Utils.murmur2`.
+/// Computes the 32-bit Murmur2 hash, with the constants and steps of
+/// `org.apache.kafka.common.utils.Utils.murmur2`.
 fn murmur2(data: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const MULTIPLIER: u32 = 0x5bd1_e995;

@@ -1,17 +1,20 @@
-//! Decides when a partition may have several batches in flight, and which delivery reports prove a delivery.
+//! Decides when a partition may have several batches in flight, and which delivery reports prove a
+//! delivery.
 //!
-//! An idempotent producer can send a batch behind another because the broker rejects a gap in the sequence numbers. But Kafka forgets a
-//! producer once the *timestamp of its last record* is older than `producer.id.expiration.ms`, and then accepts any sequence number. If the
-//! first batch fails, the second is written anyway, and librdkafka reports both as delivered. The first delivery is only *inferred*, so
-//! its reports have no offset. Two rules prevent the damage:
+//! An idempotent producer can send a batch behind another because the broker rejects a gap in the
+//! sequence numbers. But Kafka forgets a producer once the *timestamp of its last record* is older
+//! than `producer.id.expiration.ms`, and then accepts any sequence number. If the first batch
+//! fails, the second is written anyway, and librdkafka reports both as delivered. The first
+//! delivery is only *inferred*, so its reports have no offset. Two rules prevent the damage:
 //!
 //! 1. A record is *old* if its timestamp is so far back that the broker might soon forget the
 //!    producer. While a partition's records are old, its events are held back here, and released to
 //!    the client one batch at a time. [`ProducerExpiry`] derives the age limit. If the expiry is
 //!    unknown, very short or unpredictable, every record counts as old.
-//! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
-//!    also covers a broker that forgets a producer for another reason. If the next real offset suggests that a batch was indeed lost, the
-//!    expiry becomes `Unpredictable`, so that rule 1 applies to every record from then on.
+//! 2. A report without an offset proves nothing, and neither does any later report of its
+//!    partition. Those events are sent again. This also covers a broker that forgets a producer for
+//!    another reason. If the next real offset suggests that a batch was indeed lost, the expiry
+//!    becomes `Unpredictable`, so that rule 1 applies to every record from then on.
 //!
 //! The sink's `submission` module, which hands events to the producers, applies rule 1, and their
 //! delivery callback applies rule 2. The *client* is librdkafka. This module does no I/O and reads
@@ -47,7 +50,8 @@ pub struct BatchLimit {
 }
 
 impl BatchLimit {
-    /// Allows exactly one record of any size, because the limit on bytes never applies to a batch's first record.
+    /// Allows exactly one record of any size, because the limit on bytes never applies to a batch's
+    /// first record.
     pub const ONE_RECORD: Self = Self { records: 1, bytes: 0 };
 
     fn allows(self, records: usize, bytes: usize) -> bool {
@@ -59,10 +63,12 @@ impl BatchLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportVerdict {
     Delivered,
-    /// The event was delivered to a broker that never reports offsets, and answers with the base offset -1. The client counts up from that, so a
-    /// batch's records are reported at -1, 0, 1 and so on. The caller must ignore those offsets.
+    /// The event was delivered to a broker that never reports offsets, and answers with the base
+    /// offset -1. The client counts up from that, so a batch's records are reported at -1, 0, 1
+    /// and so on. The caller must ignore those offsets.
     DeliveredAtUnknownOffset,
-    /// The report has no offset, so it proves nothing. Typically, the client has only inferred the delivery from that of a later batch.
+    /// The report has no offset, so it proves nothing. Typically, the client has only inferred the
+    /// delivery from that of a later batch.
     NoOffset,
     /// The event may have overtaken an earlier one that is not known to be delivered.
     BehindUndelivered,
@@ -82,18 +88,22 @@ pub struct PartitionPipelines<E> {
 #[derive(Debug)]
 struct PartitionPipeline<E> {
     held: VecDeque<(RecordSummary, E)>,
-    /// The events that the client has, in order. One that fails stays here, so that no later one counts as delivered.
+    /// The events that the client has, in order. One that fails stays here, so that no later one
+    /// counts as delivered.
     in_flight: VecDeque<SentRecord>,
     /// How many records in `in_flight` have `is_old` set.
     old_in_flight: usize,
-    /// Whether the events in flight may span several batches. The client does not reveal how it has batched them.
+    /// Whether the events in flight may span several batches. The client does not reveal how it
+    /// has batched them.
     may_have_several_batches: bool,
     /// The timestamp of the last record that was delivered.
     last_delivered_timestamp_ms: Option<i64>,
-    /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other batch was in flight, so that delivery
-    /// was not inferred. Later reports with `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
+    /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other
+    /// batch was in flight, so that delivery was not inferred. Later reports with
+    /// `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
     broker_omits_offsets: bool,
-    /// The offset that the next report should have, assuming that every reported record was written and nobody else writes to the partition.
+    /// The offset that the next report should have, assuming that every reported record was
+    /// written and nobody else writes to the partition.
     expected_offset: i64,
     was_last_report_inferred: bool,
 }
@@ -102,19 +112,21 @@ struct PartitionPipeline<E> {
 struct SentRecord {
     id: DeliveryId,
     timestamp_ms: i64,
-    /// Whether the timestamp was too old for pipelining when the record was sent, or when the expiry last changed.
+    /// Whether the timestamp was too old for pipelining when the record was sent, or when the
+    /// expiry last changed.
     is_old: bool,
 }
 
 impl<E> PartitionPipelines<E> {
-    /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested a lost batch. New producers get a new
-    /// `PartitionPipelines`, so the caller must pass this value on to it, or they would pipeline again.
+    /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested
+    /// a lost batch. New producers get a new `PartitionPipelines`, so the caller must pass this
+    /// value on to it, or they would pipeline again.
     pub fn expiry(&self) -> ProducerExpiry {
         self.expiry
     }
 
-    /// Adopts the `learned` expiry if none is known yet, or if it is shorter than the known one or `Unpredictable`. Then decides again which
-    /// records in flight are old.
+    /// Adopts the `learned` expiry if none is known yet, or if it is shorter than the known one or
+    /// `Unpredictable`. Then decides again which records in flight are old.
     pub fn learn_expiry(&mut self, learned: ProducerExpiry, now_ms: i64) {
         let expiry = self.expiry.merge(learned);
         if expiry == self.expiry {
@@ -130,7 +142,8 @@ impl<E> PartitionPipelines<E> {
         }
     }
 
-    /// Whether the partition's next event may go to the client at once. Otherwise the caller must [hold](Self::hold) it.
+    /// Whether the partition's next event may go to the client at once. Otherwise the caller must
+    /// [hold](Self::hold) it.
     pub fn may_send(&self, lane: Lane, now_ms: i64) -> bool {
         // A partition's first event has no batch ahead of it.
         let Some(partition) = self.partitions.get(&lane) else { return true };
@@ -150,7 +163,8 @@ impl<E> PartitionPipelines<E> {
         self.lanes_with_held_events.insert(lane);
     }
 
-    /// Returns the partitions that can [release](Self::release) held events now, each with its first held event.
+    /// Returns the partitions that can [release](Self::release) held events now, each with its
+    /// first held event.
     pub fn releasable(&self, now_ms: i64) -> impl Iterator<Item = (Lane, &E)> {
         self.lanes_with_held_events.iter().filter_map(move |lane| {
             let partition = self.partitions.get(lane)?;
@@ -161,8 +175,10 @@ impl<E> PartitionPipelines<E> {
         })
     }
 
-    /// Passes held events to `send`, in order, and stops if `send` returns false. If nothing is in flight, the events within `limit` always go,
-    /// and the caller must ensure that the client makes a single batch of them. Others go only while the broker is sure to remember the producer.
+    /// Passes held events to `send`, in order, and stops if `send` returns false. If nothing is in
+    /// flight, the events within `limit` always go, and the caller must ensure that the client
+    /// makes a single batch of them. Others go only while the broker is sure to remember the
+    /// producer.
     pub fn release(
         &mut self,
         lane: Lane,
@@ -195,8 +211,8 @@ impl<E> PartitionPipelines<E> {
         self.lanes_with_held_events.remove(&lane);
     }
 
-    /// Decides whether a successful delivery report can be trusted. If not, the caller must replace the producers, which makes the relay
-    /// send all undelivered events again, in order.
+    /// Decides whether a successful delivery report can be trusted. If not, the caller must replace
+    /// the producers, which makes the relay send all undelivered events again, in order.
     pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
         let partition = self.partitions.entry(lane).or_default();
         if partition.suggests_lost_batch(offset) {
@@ -209,7 +225,8 @@ impl<E> PartitionPipelines<E> {
             return ReportVerdict::BehindUndelivered;
         };
 
-        // A partition's first event is sent alone, so its delivery cannot be inferred. Its report shows whether this broker gives offsets.
+        // A partition's first event is sent alone, so its delivery cannot be inferred. Its report
+        // shows whether this broker gives offsets.
         if partition.last_delivered_timestamp_ms.is_none() {
             partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
         }
@@ -262,22 +279,26 @@ impl<E> PartitionPipelines<E> {
 }
 
 impl<E> PartitionPipeline<E> {
-    /// Whether the broker is sure to know the producer when a further batch arrives. The broker goes by the last record that it has written,
-    /// which is either the last delivered one or any of those in flight, so none of them may be old.
+    /// Whether the broker is sure to know the producer when a further batch arrives. The broker
+    /// goes by the last record that it has written, which is either the last delivered one or
+    /// any of those in flight, so none of them may be old.
     fn broker_remembers_producer(&self, expiry: ProducerExpiry, now_ms: i64) -> bool {
         let Some(acknowledged_ms) = self.last_delivered_timestamp_ms else { return false };
         self.old_in_flight == 0 && !is_old(acknowledged_ms, expiry, now_ms)
     }
 
-    /// Whether `offset` is the first real offset after an inferred delivery, and differs from what it would be had the inferred records been
-    /// written. For example, after offset 0 and two inferred records, an offset of 1 instead of 3 shows that the two were lost.
+    /// Whether `offset` is the first real offset after an inferred delivery, and differs from what
+    /// it would be had the inferred records been written. For example, after offset 0 and two
+    /// inferred records, an offset of 1 instead of 3 shows that the two were lost.
     ///
-    /// An inferred delivery alone is no sign of a loss, because a batch that timed out waiting for a replica is still written.
+    /// An inferred delivery alone is no sign of a loss, because a batch that timed out waiting for
+    /// a replica is still written.
     fn suggests_lost_batch(&self, offset: i64) -> bool {
         self.was_last_report_inferred && !is_inferred(offset) && offset != self.expected_offset
     }
 
-    /// Predicts the next report's offset from this one. An inferred delivery is assumed to have had the expected offset.
+    /// Predicts the next report's offset from this one. An inferred delivery is assumed to have had
+    /// the expected offset.
     fn track_offset(&mut self, offset: i64) {
         self.was_last_report_inferred = is_inferred(offset);
         let assumed_offset = if is_inferred(offset) { self.expected_offset } else { offset };
@@ -285,8 +306,9 @@ impl<E> PartitionPipeline<E> {
     }
 
     fn push_in_flight(&mut self, record: RecordSummary, expiry: ProducerExpiry, now_ms: i64) {
-        // Cap a future timestamp at the present. With `LogAppendTime`, the broker uses its own clock instead, and would forget the producer
-        // sooner than the record's timestamp suggests.
+        // Cap a future timestamp at the present. With `LogAppendTime`, the broker uses its own
+        // clock instead, and would forget the producer sooner than the record's timestamp
+        // suggests.
         let timestamp_ms = record.timestamp_ms.min(now_ms);
         let is_old = is_old(timestamp_ms, expiry, now_ms);
         if is_old {
@@ -296,13 +318,14 @@ impl<E> PartitionPipeline<E> {
     }
 }
 
-/// Whether librdkafka has inferred a delivery from that of a later batch. It then reports its own invalid offset, which
-/// is -1001.
+/// Whether librdkafka has inferred a delivery from that of a later batch. It then reports its own
+/// invalid offset, which is -1001.
 fn is_inferred(offset: i64) -> bool {
     offset < UNKNOWN_OFFSET
 }
 
-/// Whether a record is too old for another batch to be sent behind it. Tests inject the fault to disable rule 1.
+/// Whether a record is too old for another batch to be sent behind it. Tests inject the fault to
+/// disable rule 1.
 fn is_old(timestamp_ms: i64, expiry: ProducerExpiry, now_ms: i64) -> bool {
     expiry.is_old(now_ms.saturating_sub(timestamp_ms))
         && !sabotage::active(Fault::PipelineOldRecords)

@@ -1,8 +1,9 @@
 //! Decides when a Kafka sink's producers accept events, and when they are replaced or resized.
 //!
-//! A pool can have several producers, because each allows only five requests in flight per broker. One is normally enough, as a merged
-//! request carries many partitions. With `merge_requests: false`, each request carries only one.
-//! The pool's *size* is its number of producers. `scaling` chooses that size, and `assignment` chooses each partition's producer.
+//! A pool can have several producers, because each allows only five requests in flight per broker.
+//! One is normally enough, as a merged request carries many partitions. With `merge_requests:
+//! false`, each request carries only one. The pool's *size* is its number of producers. `scaling`
+//! chooses that size, and `assignment` chooses each partition's producer.
 //!
 //! The diagram shows the phases of the pool, and the [`Action`]s that lead from one to the next.
 //!
@@ -24,7 +25,8 @@
 //! A pool that reopens accepts events only once the relay has taken the report that says so from
 //! the [mailbox](crate::sink::mailbox).
 //!
-//! This module reads no clock. The sink's [driver](super::driver) supplies the observations and carries out the actions.
+//! This module reads no clock. The sink's [driver](super::driver) supplies the observations and
+//! carries out the actions.
 
 mod assignment;
 mod scaling;
@@ -42,7 +44,8 @@ pub(super) use self::scaling::{ClusterState, STATISTICS_INTERVAL};
 use super::health::Replacement;
 use crate::sink::{Lane, Pace};
 
-/// The normal interval between polls of the producers. It lets the driver and the relay wake once for many acknowledgements.
+/// The normal interval between polls of the producers. It lets the driver and the relay wake once
+/// for many acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The poll interval while each event waits for the acknowledgement of the previous one.
 const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
@@ -63,9 +66,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A request from the relay to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    /// Purge the events in flight, so that the relay can park them during an outage. Accept no more until a broker answers.
+    /// Purge the events in flight, so that the relay can park them during an outage. Accept no more
+    /// until a broker answers.
     Withdraw,
-    /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's window is full.
+    /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's
+    /// window is full.
     WithdrawStalled,
     /// Stop the sink. The events in flight may be acknowledged until this deadline.
     Stop(Instant),
@@ -76,9 +81,11 @@ pub(super) enum Command {
 pub(super) struct Observation {
     /// Why the producers must be replaced, if they must.
     pub(super) replacement: Option<Replacement>,
-    /// Whether the sink may accept events. It is false from a [`Command::Withdraw`] until a broker answers.
+    /// Whether the sink may accept events. It is false from a [`Command::Withdraw`] until a broker
+    /// answers.
     pub(super) accepts_events: bool,
-    /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may be resized.
+    /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may
+    /// be resized.
     pub(super) cluster: ClusterState,
     /// How the relay sends. It is `OneByOne` during isolation.
     pub(super) pace: Pace,
@@ -105,7 +112,8 @@ pub(super) enum Action {
     Create(usize),
     /// Connect this many producers in the background.
     Connect(usize),
-    /// Use the connected producers, and call [`Pool::on_created`]. The value is how long the drain took.
+    /// Use the connected producers, and call [`Pool::on_created`]. The value is how long the drain
+    /// took.
     Switch(Duration),
     /// Cancel the resize, and close the new producers. The text is the reason to log.
     Abandon(&'static str),
@@ -121,19 +129,21 @@ enum Phase {
     Running,
     /// The producers of a resize are connecting, while the old ones still accept events.
     Connecting,
-    /// The new producers are connected. The pool is closed until the old ones have nothing in flight.
+    /// The new producers are connected. The pool is closed until the old ones have nothing in
+    /// flight.
     Draining { since: Instant },
 }
 
 #[derive(Debug)]
 pub(super) struct Pool {
     phase: Phase,
-    /// The sequence number of the report that the relay must take from the sink's mailbox before it
-    /// may send. It is `None` while the pool is closed.
+    /// The sequence number of the report that the relay must take from the sink's mailbox before
+    /// it may send. It is `None` while the pool is closed.
     opening_report: Option<u64>,
     /// The pending commands, with at most one of each kind.
     commands: Vec<Command>,
-    /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one unnecessary.
+    /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one
+    /// unnecessary.
     is_withdrawn: bool,
     /// The time of the last acknowledgement, or of the first send after an idle period.
     progress_at: Instant,
@@ -158,15 +168,16 @@ impl Pool {
         }
     }
 
-    /// Sets the initial and minimum number of producers. The pool falls below it only after a failure that may have been
-    /// caused by too many connections or threads.
+    /// Sets the initial and minimum number of producers. The pool falls below it only after a
+    /// failure that may have been caused by too many connections or threads.
     pub(super) fn with_min_size(mut self, min_size: usize) -> Self {
         self.assignment = Assignment::new(min_size);
         self.scaling.set_min_size(min_size);
         self
     }
 
-    /// Records the capacity of the current producers' merged requests. `None`, which a new pool assumes, means that they merge none.
+    /// Records the capacity of the current producers' merged requests. `None`, which a new pool
+    /// assumes, means that they merge none.
     pub(super) fn set_merged_request_bytes(&mut self, bytes: Option<usize>) {
         self.scaling.set_merged_request_bytes(bytes);
     }
@@ -175,7 +186,8 @@ impl Pool {
         self.assignment.size()
     }
 
-    /// Whether the pool has more than one producer, or may be about to because its producers are changing.
+    /// Whether the pool has more than one producer, or may be about to because its producers are
+    /// changing.
     pub(super) fn has_several_producers(&self) -> bool {
         self.size() > 1 || self.phase != Phase::Running
     }
@@ -197,15 +209,17 @@ impl Pool {
         is_new
     }
 
-    /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of the partition's leader.
-    /// Returns `None` if the pool is closed, or if the report that opened it is not among the `reports_taken` by the relay.
+    /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of
+    /// the partition's leader. Returns `None` if the pool is closed, or if the report that
+    /// opened it is not among the `reports_taken` by the relay.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
         let opening_report = self.opening_report?;
         (reports_taken >= opening_report).then(|| self.assignment.producer_for(lane, leader))
     }
 
-    /// Records that an event of `bytes` is in flight, and returns whether the driver was idle and must be woken. `now` is called
-    /// only in that case, to avoid reading the clock for every event.
+    /// Records that an event of `bytes` is in flight, and returns whether the driver was idle and
+    /// must be woken. `now` is called only in that case, to avoid reading the clock for every
+    /// event.
     pub(super) fn on_sent(
         &mut self,
         lane: Lane,
@@ -221,7 +235,8 @@ impl Pool {
         was_idle
     }
 
-    /// Closes the pool because librdkafka's queue is full. A later step reopens it with [`Action::Resume`].
+    /// Closes the pool because librdkafka's queue is full. A later step reopens it with
+    /// [`Action::Resume`].
     pub(super) fn on_queue_full(&mut self) {
         self.opening_report = None;
     }
@@ -244,21 +259,23 @@ impl Pool {
         }
     }
 
-    /// Schedules another attempt to create producers at `until`. That attempt is for only one producer, in case the process
-    /// lacks threads or file descriptors.
+    /// Schedules another attempt to create producers at `until`. That attempt is for only one
+    /// producer, in case the process lacks threads or file descriptors.
     pub(super) fn on_creation_failed(&mut self, until: Instant) {
         self.phase = Phase::Stopped { size: 1, until };
         self.scaling.on_replaced(1);
     }
 
-    /// Records that `size` new producers have replaced all others. The pool stays closed until [`Self::open`].
+    /// Records that `size` new producers have replaced all others. The pool stays closed until
+    /// [`Self::open`].
     pub(super) fn on_created(&mut self, size: usize, now: Instant) {
         self.phase = Phase::Running;
         self.assignment = Assignment::new(size);
         self.scaling.on_created(now);
     }
 
-    /// Opens the pool, with effect from when the relay has taken the report with this sequence number.
+    /// Opens the pool, with effect from when the relay has taken the report with this sequence
+    /// number.
     pub(super) fn open(&mut self, report_number: u64) {
         self.opening_report = Some(report_number);
     }
@@ -279,12 +296,15 @@ impl Pool {
 
         if let Some(reason) = observed.replacement {
             let size = match reason {
-                // A failed delivery does not suggest too many producers. Nor does a planned replacement, for example to lower the batch size.
+                // A failed delivery does not suggest too many producers. Nor does a planned
+                // replacement, for example to lower the batch size.
                 Replacement::Failed | Replacement::Planned => self.size(),
-                // The relay has taken its events back during an outage, so restart with no more than the minimum.
+                // The relay has taken its events back during an outage, so restart with no more
+                // than the minimum.
                 Replacement::Withdrawn => self.size().min(self.scaling.min_size()),
-                // A broker's connection limit can cause a timeout or a disconnection, so restart with one producer. The pool
-                // then grows by resizing, which tests the new connections first.
+                // A broker's connection limit can cause a timeout or a disconnection, so restart
+                // with one producer. The pool then grows by resizing, which tests
+                // the new connections first.
                 _ => 1,
             };
             self.phase = Phase::Stopped { size, until: now };
@@ -304,10 +324,12 @@ impl Pool {
         }
     }
 
-    /// Starts, advances or abandons a resize. Returns `None` if the driver has nothing to do for it now.
+    /// Starts, advances or abandons a resize. Returns `None` if the driver has nothing to do for it
+    /// now.
     fn step_resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
-        // The pool must not be resized while the brokers are silent, after a withdrawal, or while events are sent one by one.
-        // Treating the cluster as degraded both prevents a resize and abandons one in progress.
+        // The pool must not be resized while the brokers are silent, after a withdrawal, or while
+        // events are sent one by one. Treating the cluster as degraded both prevents a
+        // resize and abandons one in progress.
         let is_disturbed =
             self.is_silent(now) || !observed.accepts_events || observed.pace == Pace::OneByOne;
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
@@ -318,7 +340,8 @@ impl Pool {
                 let size =
                     match self.scaling.decide(self.size(), cluster, observed.active_topics, now) {
                         Some(new_size) => new_size,
-                        // The load calls for no other size. A renewal still waits for a healthy cluster, and for the backoff after a failed resize.
+                        // The load calls for no other size. A renewal still waits for a healthy
+                        // cluster, and for the backoff after a failed resize.
                         None if observed.needs_renewal && self.scaling.may_renew(cluster, now) => {
                             self.size()
                         }
@@ -351,7 +374,8 @@ impl Pool {
         Some(Action::Abandon(abandon_reason))
     }
 
-    /// Whether events are in flight, and the brokers have acknowledged none for longer than their latency explains.
+    /// Whether events are in flight, and the brokers have acknowledged none for longer than their
+    /// latency explains.
     fn is_silent(&self, now: Instant) -> bool {
         let limit = self.scaling.latency().clamp(MIN_SILENCE, MAX_SILENCE);
         self.assignment.in_flight() > 0 && now > self.progress_at + limit

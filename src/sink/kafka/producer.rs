@@ -34,7 +34,8 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane, Outcome, RecordOffset, Report};
 
-/// The minimum time between two log lines of one facility, because librdkafka repeats its messages endlessly.
+/// The minimum time between two log lines of one facility, because librdkafka repeats its messages
+/// endlessly.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) type Producer = BaseProducer<Callbacks>;
@@ -47,18 +48,21 @@ pub(super) struct Callbacks {
     login: Option<Mutex<watch::Receiver<LatestLogin>>>,
 }
 
-/// The delivery results and errors that the callbacks of a pool's producers have collected for the driver.
+/// The delivery results and errors that the callbacks of a pool's producers have collected for the
+/// driver.
 #[derive(Default)]
 pub(super) struct Deliveries {
     /// Whether a delivery or a producer has failed. If so, no producer may be given another event.
     has_failed: AtomicBool,
-    /// Each partition's events in flight, and those that are held back until its previous batch is acknowledged.
+    /// Each partition's events in flight, and those that are held back until its previous batch is
+    /// acknowledged.
     pub(super) pipelines: Mutex<PartitionPipelines<HeldRecord>>,
     failures: Mutex<Vec<FailedDelivery>>,
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
-    /// The code and text of each connection error, until [`Self::report`] passes it on. When the pool is resized, the new producers connect
-    /// while the old ones still deliver. Buffering keeps their errors from marking the sink as disconnected before they are in use.
+    /// The code and text of each connection error, until [`Self::report`] passes it on. When the
+    /// pool is resized, the new producers connect while the old ones still deliver. Buffering
+    /// keeps their errors from marking the sink as disconnected before they are in use.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
     log_limits: Mutex<HashMap<String, LogLimit>>,
@@ -70,13 +74,15 @@ pub(super) fn create(
     mut properties: ClientConfig,
     deliveries: &Arc<Deliveries>,
 ) -> Result<Producer, Failure> {
-    // A test can give the process's first producer an unreachable address, to simulate one that has lost its brokers.
+    // A test can give the process's first producer an unreachable address, to simulate one that has
+    // lost its brokers.
     static WAS_SABOTAGED: AtomicBool = AtomicBool::new(false);
     if sabotage::active(Fault::ForgetBrokers) && !WAS_SABOTAGED.swap(true, Ordering::Relaxed) {
         properties.set("bootstrap.servers", "127.0.0.1:1");
     }
 
-    // librdkafka refreshes the metadata of every topic that it has used, which would recreate a deleted one.
+    // librdkafka refreshes the metadata of every topic that it has used, which would recreate a
+    // deleted one.
     properties.set("allow.auto.create.topics", "false");
 
     let callbacks = Callbacks {
@@ -92,7 +98,8 @@ pub(super) fn create(
     Ok(producer)
 }
 
-/// Gives the producer the latest token or password for its future logins, if that has changed since the last call.
+/// Gives the producer the latest token or password for its future logins, if that has changed since
+/// the last call.
 pub(super) fn refresh_credentials(producer: &Producer) {
     let Some(login) = &producer.context().login else { return };
     let mut login = login.lock();
@@ -105,7 +112,8 @@ pub(super) fn refresh_credentials(producer: &Producer) {
 pub(super) fn poll(producer: &Producer) {
     refresh_credentials(producer);
     let mut pending = producer.in_flight_count();
-    // Each poll handles only one response, so repeat it for as long as the number of pending messages falls.
+    // Each poll handles only one response, so repeat it for as long as the number of pending
+    // messages falls.
     loop {
         producer.poll(Duration::ZERO);
         let still_pending = producer.in_flight_count();
@@ -127,20 +135,23 @@ impl Deliveries {
         self.failures.lock().push(failed);
     }
 
-    /// Checks the client's report that an event was delivered. Returns the record's offset, or `UNKNOWN_OFFSET` if the broker
-    /// omits offsets. If the report cannot be trusted, returns the error code with which the delivery fails instead.
+    /// Checks the client's report that an event was delivered. Returns the record's offset, or
+    /// `UNKNOWN_OFFSET` if the broker omits offsets. If the report cannot be trusted, returns
+    /// the error code with which the delivery fails instead.
     fn verify(&self, lane: Lane, id: DeliveryId, offset: i64) -> Result<i64, Code> {
         match self.pipelines.lock().on_reported(lane, id, offset) {
             ReportVerdict::Delivered => Ok(offset),
             ReportVerdict::DeliveredAtUnknownOffset => Ok(UNKNOWN_OFFSET),
             ReportVerdict::NoOffset => Err(Code::NoOffset),
-            // An earlier event of the partition is not known to be delivered, so this one must be sent again behind it. The code for a purge
-            // achieves that without making this event look like the cause of the failure.
+            // An earlier event of the partition is not known to be delivered, so this one must be
+            // sent again behind it. The code for a purge achieves that without making
+            // this event look like the cause of the failure.
             ReportVerdict::BehindUndelivered => Err(Code::PurgeInflight),
         }
     }
 
-    /// Passes the collected errors to `shared`, and the acknowledgements to the relay. Returns each acknowledged event's lane.
+    /// Passes the collected errors to `shared`, and the acknowledgements to the relay. Returns each
+    /// acknowledged event's lane.
     pub(super) fn report(&self, shared: &Shared) -> Vec<Lane> {
         for (code, reason) in self.errors.lock().drain(..) {
             shared.record_client_error(code, &reason);
@@ -155,7 +166,8 @@ impl Deliveries {
         lanes
     }
 
-    /// Whether a delivery has failed because the client reported success without an offset, which proves nothing.
+    /// Whether a delivery has failed because the client reported success without an offset, which
+    /// proves nothing.
     pub(super) fn has_report_without_offset(&self) -> bool {
         self.failures.lock().iter().any(|failed| failed.code == Code::NoOffset)
     }
@@ -190,7 +202,8 @@ impl ProducerContext for Callbacks {
                     id,
                     lane,
                     code,
-                    // The size and the presence of a key help to explain a rejection. For example, a compacted topic requires a key.
+                    // The size and the presence of a key help to explain a rejection. For example,
+                    // a compacted topic requires a key.
                     size: single_message_batch_bytes(message),
                     has_key: message.key().is_some(),
                     // A success that `verify` has not trusted may still have been written.
@@ -213,10 +226,12 @@ impl ProducerContext for Callbacks {
 }
 
 impl ClientContext for Callbacks {
-    /// Forwards librdkafka's log to `tracing` with a rate limit, and records a failed handshake as a connection error.
+    /// Forwards librdkafka's log to `tracing` with a rate limit, and records a failed handshake as
+    /// a connection error.
     fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
         if matches!(level, RDKafkaLogLevel::Debug) || is_harmless_warning(facility, text) {
-            // Debug output is not rate-limited, because a user who sets the `debug` property wants all of it.
+            // Debug output is not rate-limited, because a user who sets the `debug` property wants
+            // all of it.
             tracing::debug!(target: "rdkafka", facility, "{text}");
             return;
         }
@@ -225,7 +240,8 @@ impl ClientContext for Callbacks {
             self.deliveries.errors.lock().push((Code::BrokerTransportFailure, reason.to_owned()));
         }
 
-        // If the rate limit admits this line, it returns how many lines it has suppressed since the last one.
+        // If the rate limit admits this line, it returns how many lines it has suppressed since the
+        // last one.
         let admitted = self
             .deliveries
             .log_limits
@@ -242,7 +258,8 @@ impl ClientContext for Callbacks {
         }
     }
 
-    /// Extracts from librdkafka's JSON statistics how long each broker has throttled the producer, which reveals a quota.
+    /// Extracts from librdkafka's JSON statistics how long each broker has throttled the producer,
+    /// which reveals a quota.
     fn stats_raw(&self, statistics: &[u8]) {
         self.shared.throttle_times.lock().extend(throttle_times(statistics));
     }
@@ -255,8 +272,9 @@ impl ClientContext for Callbacks {
     }
 }
 
-/// Whether the broker may have stored a message whose delivery failed. The error code does not show this. A message whose request timed
-/// out returns to librdkafka's queue, and if it is purged there, it gets the same code as one that was never sent.
+/// Whether the broker may have stored a message whose delivery failed. The error code does not show
+/// this. A message whose request timed out returns to librdkafka's queue, and if it is purged
+/// there, it gets the same code as one that was never sent.
 #[expect(unsafe_code, reason = "rdkafka does not expose the status")]
 fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
     // SAFETY: the pointer is valid while the message is borrowed, and the call only reads a field.
@@ -274,8 +292,10 @@ fn single_message_batch_bytes(message: &BorrowedMessage<'_>) -> usize {
 
 /// Whether a log line is one of these warnings, which need no action:
 ///
-/// - `enable.gapless.guarantee` is experimental. The sink sets it deliberately, because ordering depends on it.
-/// - The request for a producer ID (`GETPID`) failed because a broker that has just started is still loading its state.
+/// - `enable.gapless.guarantee` is experimental. The sink sets it deliberately, because ordering
+///   depends on it.
+/// - The request for a producer ID (`GETPID`) failed because a broker that has just started is
+///   still loading its state.
 /// - That request failed because the client has closed its bootstrap connection.
 fn is_harmless_warning(facility: &str, text: &str) -> bool {
     match facility {
@@ -287,8 +307,9 @@ fn is_harmless_warning(facility: &str, text: &str) -> bool {
     }
 }
 
-/// Returns the log line without its thread prefix if it says that a broker closed the connection before its first
-/// response, as a TLS listener does with a plaintext client. librdkafka reports this only in its log.
+/// Returns the log line without its thread prefix if it says that a broker closed the connection
+/// before its first response, as a TLS listener does with a plaintext client. librdkafka reports
+/// this only in its log.
 fn handshake_disconnect_reason<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
     let is_handshake_failure = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
     is_handshake_failure.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))

@@ -33,7 +33,8 @@ const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the delivery reports of purged events.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes that a merged request can carry, whatever the properties. It mirrors `merge_max_bytes` in librdkafka-patch.
+/// The most bytes that a merged request can carry, whatever the properties. It mirrors
+/// `merge_max_bytes` in librdkafka-patch.
 const MAX_MERGED_REQUEST_BYTES: usize = 1_000_000;
 
 pub(super) struct Producers {
@@ -41,13 +42,15 @@ pub(super) struct Producers {
     /// The first producer, which the monitor also uses to request the metadata of topics.
     pub(super) first: Arc<Producer>,
     others: Vec<Producer>,
-    /// The acknowledgements, failures and connection errors that the callbacks of all these producers have collected.
+    /// The acknowledgements, failures and connection errors that the callbacks of all these
+    /// producers have collected.
     pub(super) deliveries: Arc<Deliveries>,
     /// The producers' `batch.size`, in bytes.
     pub(super) batch_size: u32,
     /// The limits that librdkafka applies to a message and to a batch.
     pub(super) limits: ClientLimits,
-    /// Whether the cluster's ID, which reveals whether it is Redpanda, was known when the producers' properties were chosen.
+    /// Whether the cluster's ID, which reveals whether it is Redpanda, was known when the
+    /// producers' properties were chosen.
     was_cluster_known: bool,
 }
 
@@ -88,13 +91,15 @@ impl Producers {
         })
     }
 
-    /// Creates `count` producers for a resize of the pool, and blocks until each has reached every leader that the sink writes to. Returns
-    /// `None` if one of them cannot, so that the old producers stay in use.
+    /// Creates `count` producers for a resize of the pool, and blocks until each has reached every
+    /// leader that the sink writes to. Returns `None` if one of them cannot, so that the old
+    /// producers stay in use.
     pub(super) fn connect(shared: &Arc<Shared>, count: usize, batch_size: u32) -> Option<Self> {
         // The pool is never resized during isolation, so the pace is the normal one.
         let producers = Self::with_batch_size(shared, count, Pace::SlowStart, batch_size).ok()?;
 
-        // Only a request for one of its partitions makes the client connect to a leader, so pick one partition per leader.
+        // Only a request for one of its partitions makes the client connect to a leader, so pick
+        // one partition per leader.
         let mut partition_by_leader = BTreeMap::new();
         for topic in &shared.topics().list {
             let state = topic.lock();
@@ -112,7 +117,8 @@ impl Producers {
 
         let reaches_all_leaders = |producer: &Producer| {
             producer::refresh_credentials(producer);
-            // Fetch the topic's metadata, and then make a request that only the partition's leader can answer.
+            // Fetch the topic's metadata, and then make a request that only the partition's leader
+            // can answer.
             partition_by_leader.values().all(|(topic, partition)| {
                 matches!(look_up_topic(producer.client(), topic), Ok(Lookup::Exists(_)))
                     && producer.client().fetch_watermarks(topic, *partition, ADMIN_TIMEOUT).is_ok()
@@ -131,14 +137,16 @@ impl Producers {
         has_connected.then_some(producers)
     }
 
-    /// Returns how many bytes one merged request of these producers can carry, or `None` if they do not merge requests.
+    /// Returns how many bytes one merged request of these producers can carry, or `None` if they do
+    /// not merge requests.
     pub(super) fn merged_request_bytes(&self) -> Option<usize> {
         let is_merging = cfg!(patched_librdkafka) && self.shared.merges_requests;
         let client_limit = self.limits.max_message_bytes.min(self.batch_size as usize);
         is_merging.then_some(client_limit.min(MAX_MERGED_REQUEST_BYTES))
     }
 
-    /// Whether the producers were created before the cluster turned out to be Redpanda, which needs a longer request timeout.
+    /// Whether the producers were created before the cluster turned out to be Redpanda, which needs
+    /// a longer request timeout.
     pub(super) fn has_outdated_properties(&self) -> bool {
         !self.was_cluster_known && self.shared.cluster.get().is_some_and(properties::is_redpanda)
     }
@@ -166,11 +174,14 @@ impl Producers {
         acknowledged
     }
 
-    /// Empties the producers before a replacement. It waits briefly for the events in flight, and purges the rest.
+    /// Empties the producers before a replacement. It waits briefly for the events in flight, and
+    /// purges the rest.
     pub(super) fn drain(&self) {
         self.purge_held();
-        // A successful delivery report without an offset means that librdkafka has only inferred the delivery, so that event and all later
-        // ones of its partition will be sent again. librdkafka itself sees no failure, and would keep writing duplicates unless its queue is purged.
+        // A successful delivery report without an offset means that librdkafka has only inferred
+        // the delivery, so that event and all later ones of its partition will be sent
+        // again. librdkafka itself sees no failure, and would keep writing duplicates unless its
+        // queue is purged.
         if self.deliveries.has_report_without_offset() {
             for producer in self.iter() {
                 producer.purge(PurgeConfig::default().queue());
@@ -179,7 +190,8 @@ impl Producers {
 
         let is_alive = |producer: &Producer| producer.client().fatal_error().is_none();
         self.flush(is_alive, DRAIN_PROGRESS_TIMEOUT, DRAIN_TIMEOUT);
-        // A fatal error stops a producer, so only the responses to requests that it has already sent still arrive.
+        // A fatal error stops a producer, so only the responses to requests that it has already
+        // sent still arrive.
         self.flush(
             |producer| !is_alive(producer),
             FATAL_DRAIN_PROGRESS_TIMEOUT,
@@ -188,12 +200,13 @@ impl Producers {
         self.purge();
     }
 
-    /// Empties the producers when the sink stops. It waits for the events in flight until `deadline` or the first failure, and
-    /// purges the rest.
+    /// Empties the producers when the sink stops. It waits for the events in flight until
+    /// `deadline` or the first failure, and purges the rest.
     pub(super) fn close(&self, deadline: Instant) {
         self.release_held();
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // A pause in the acknowledgements must not end this wait early, so the timeout without progress equals the total.
+        // A pause in the acknowledgements must not end this wait early, so the timeout without
+        // progress equals the total.
         self.flush(|_| !self.deliveries.has_failed(), timeout, timeout);
         self.purge();
     }
@@ -209,8 +222,8 @@ impl Producers {
         self.flush(|_| true, PURGE_TIMEOUT, PURGE_TIMEOUT);
     }
 
-    /// Polls until the producers that `is_awaited` selects have nothing in flight. It returns early after `progress_timeout`
-    /// without progress, or after `timeout` in total.
+    /// Polls until the producers that `is_awaited` selects have nothing in flight. It returns early
+    /// after `progress_timeout` without progress, or after `timeout` in total.
     fn flush(
         &self,
         is_awaited: impl Fn(&Producer) -> bool,
@@ -240,8 +253,9 @@ impl Producers {
 }
 
 impl Drop for Producers {
-    /// Drops the additional producers in parallel, because each blocks until librdkafka's threads have ended. If no thread
-    /// can be started for a producer, it is dropped on the current one.
+    /// Drops the additional producers in parallel, because each blocks until librdkafka's threads
+    /// have ended. If no thread can be started for a producer, it is dropped on the current
+    /// one.
     fn drop(&mut self) {
         thread::scope(|scope| {
             for producer in self.others.drain(..) {

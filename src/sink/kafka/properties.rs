@@ -1,8 +1,8 @@
 //! Builds the librdkafka configuration of a Kafka sink's clients.
 //!
-//! [`client`] applies the user's properties on top of the relay's defaults. [`producer`] adds the properties that the
-//! delivery guarantees depend on, which the user cannot override. Whenever producers are created, [`for_cluster`] and
-//! [`with_batching`] adapt the result.
+//! [`client`] applies the user's properties on top of the relay's defaults. [`producer`] adds the
+//! properties that the delivery guarantees depend on, which the user cannot override. Whenever
+//! producers are created, [`for_cluster`] and [`with_batching`] adapt the result.
 
 use std::env;
 use std::str::FromStr;
@@ -18,32 +18,36 @@ use crate::sink::Pace;
 /// librdkafka's default for `batch.size`.
 const DEFAULT_BATCH_BYTES: u32 = 1_000_000;
 
-/// The default for `socket.timeout.ms`, which is how long the client waits for a response before it closes the connection.
-/// Nothing else detects a connection that a firewall has silently dropped.
+/// The default for `socket.timeout.ms`, which is how long the client waits for a response before it
+/// closes the connection. Nothing else detects a connection that a firewall has silently dropped.
 const DEFAULT_SOCKET_TIMEOUT_MS: u32 = 18_000;
 
-/// How many requests can be pending on a connection: five in flight, and one waiting in the client. A broker answers them
-/// one at a time, and may take `request.timeout.ms` for each.
+/// How many requests can be pending on a connection: five in flight, and one waiting in the client.
+/// A broker answers them one at a time, and may take `request.timeout.ms` for each.
 const MAX_PENDING_REQUESTS: u32 = 6;
 
 /// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
 const EVENT_HUBS_REQUEST_TIMEOUT_MS: u32 = 30_000;
 const EVENT_HUBS_SOCKET_TIMEOUT_MS: u32 = 60_000;
 
-/// A Redpanda leader steps down if an idempotent write fails, and exceeding `request.timeout.ms` counts as a failure (see Redpanda's
-/// `rm_stm.cc`). The relay's usual short timeout would turn a disk stall into an election, so Redpanda gets librdkafka's default.
+/// A Redpanda leader steps down if an idempotent write fails, and exceeding `request.timeout.ms`
+/// counts as a failure (see Redpanda's `rm_stm.cc`). The relay's usual short timeout would turn a
+/// disk stall into an election, so Redpanda gets librdkafka's default.
 const REDPANDA_REQUEST_TIMEOUT_MS: u32 = 30_000;
 
 /// The highest `message.max.bytes` that librdkafka accepts.
 const MESSAGE_BYTES_CEILING: usize = 1_000_000_000;
 
-/// The room that the client's size limits leave for the keys and headers that templates add to an event.
+/// The room that the client's size limits leave for the keys and headers that templates add to an
+/// event.
 const TEMPLATE_MARGIN_BYTES: usize = 1024 * 1024;
 
-/// Returns the properties that all clients of a sink share: the relay's defaults, overridden by the user's properties.
+/// Returns the properties that all clients of a sink share: the relay's defaults, overridden by the
+/// user's properties.
 ///
-/// With `disable_auto_creation`, a metadata request does not make the brokers create a missing topic. This uses `allow.auto.create.topics`,
-/// which librdkafka applies to every kind of client, not only to consumers (`rdkafka_metadata.c`). Brokers honor it from version 0.11.
+/// With `disable_auto_creation`, a metadata request does not make the brokers create a missing
+/// topic. This uses `allow.auto.create.topics`, which librdkafka applies to every kind of client,
+/// not only to consumers (`rdkafka_metadata.c`). Brokers honor it from version 0.11.
 pub(super) fn client(
     config: &KafkaConfig,
     client_id: &str,
@@ -55,7 +59,8 @@ pub(super) fn client(
     let mut client = ClientConfig::new();
     client
         .set("client.id", client_id)
-        // The relay collects events into batches before it hands them to the client, so waiting here would only add latency.
+        // The relay collects events into batches before it hands them to the client, so waiting
+        // here would only add latency.
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
         .set("socket.timeout.ms", socket_timeout.to_string())
@@ -66,8 +71,9 @@ pub(super) fn client(
         // If none of the known brokers is reachable, start over from the bootstrap servers.
         .set("metadata.recovery.strategy", "rebootstrap");
 
-    // A bundled OpenSSL looks for root certificates in a directory that was fixed at build time and does not exist here, so let librdkafka
-    // probe the usual locations. Skip that if one of these variables names the certificates, because OpenSSL then uses those, as the
+    // A bundled OpenSSL looks for root certificates in a directory that was fixed at build time and
+    // does not exist here, so let librdkafka probe the usual locations. Skip that if one of
+    // these variables names the certificates, because OpenSSL then uses those, as the
     // relay's other TLS connections do.
     if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| env::var_os(name).is_none()) {
         client.set("ssl.ca.location", "probe");
@@ -85,7 +91,8 @@ pub(super) fn client(
     client
 }
 
-/// Returns the `client` properties plus those that a producer needs to keep the delivery guarantees.
+/// Returns the `client` properties plus those that a producer needs to keep the delivery
+/// guarantees.
 pub(super) fn producer(
     client: &ClientConfig,
     window_bytes: usize,
@@ -93,14 +100,18 @@ pub(super) fn producer(
 ) -> ClientConfig {
     let capped = |value: usize, limit: usize| value.clamp(1, limit).to_string();
     let max_int_property = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-    // A message can be larger than its event, because a route may re-encode the payload, and adds a key and headers.
+    // A message can be larger than its event, because a route may re-encode the payload, and adds a
+    // key and headers.
     let max_message_bytes = max_event_size.saturating_mul(2).saturating_add(TEMPLATE_MARGIN_BYTES);
-    // The queue holds the window plus one message. An event that alone exceeded the queue could never be sent.
+    // The queue holds the window plus one message. An event that alone exceeded the queue could
+    // never be sent.
     let queue_kib = window_bytes.saturating_add(max_message_bytes).div_ceil(1024);
 
-    // A socket timeout should mean that the broker is unavailable. But a hanging replica can make a live leader wait for 30 s
-    // (`replica.lag.time.max.ms`), which exceeds the default socket timeout. The request timeout makes the leader answer with a retriable
-    // error instead. It is so short that all pending requests, one after another, can time out before the socket does, with one to spare.
+    // A socket timeout should mean that the broker is unavailable. But a hanging replica can make a
+    // live leader wait for 30 s (`replica.lag.time.max.ms`), which exceeds the default socket
+    // timeout. The request timeout makes the leader answer with a retriable error instead. It
+    // is so short that all pending requests, one after another, can time out before the socket
+    // does, with one to spare.
     let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(DEFAULT_SOCKET_TIMEOUT_MS);
     let request_timeout = socket_timeout / (MAX_PENDING_REQUESTS + 1);
     let is_event_hubs = client.get("bootstrap.servers").is_some_and(is_event_hubs);
@@ -113,16 +124,20 @@ pub(super) fn producer(
         .set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string())
         .set("acks", "all")
         .set("enable.idempotence", "true")
-        // Stop the producer if a batch fails permanently, instead of letting later events overtake it.
+        // Stop the producer if a batch fails permanently, instead of letting later events overtake
+        // it.
         .set("enable.gapless.guarantee", "true")
-        // 0 lets the client retry forever, so that only the relay decides when to give up on an event.
+        // 0 lets the client retry forever, so that only the relay decides when to give up on an
+        // event.
         .set("message.timeout.ms", "0")
-        // When a topic has been missing for this long, the client fails its queued events but continues with later ones, which would break
-        // their order. So use about the longest time that does not overflow in librdkafka, and leave it to the relay to give up.
+        // When a topic has been missing for this long, the client fails its queued events but
+        // continues with later ones, which would break their order. So use about the
+        // longest time that does not overflow in librdkafka, and leave it to the relay to give up.
         .set("topic.metadata.propagation.max.ms", "2000000")
         .set("message.max.bytes", capped(max_message_bytes, MESSAGE_BYTES_CEILING))
-        // 0 disables the limit, which is unnecessary because the relay's window bounds the number of events. The client also still counts events
-        // whose delivery it has just reported, so it could refuse an event for which the window has room.
+        // 0 disables the limit, which is unnecessary because the relay's window bounds the number
+        // of events. The client also still counts events whose delivery it has just
+        // reported, so it could refuse an event for which the window has room.
         .set("queue.buffering.max.messages", "0")
         .set("queue.buffering.max.kbytes", capped(queue_kib, max_int_property));
     producer
@@ -149,8 +164,8 @@ pub(super) fn is_redpanda(cluster: &ClusterIdentity) -> bool {
     cluster.id.starts_with("redpanda.")
 }
 
-/// Returns the `producer` properties with batches of at most `batch_size` bytes. With `Pace::OneByOne`, a batch holds a
-/// single event, so that a rejection identifies that event.
+/// Returns the `producer` properties with batches of at most `batch_size` bytes. With
+/// `Pace::OneByOne`, a batch holds a single event, so that a rejection identifies that event.
 pub(super) fn with_batching(producer: &ClientConfig, pace: Pace, batch_size: u32) -> ClientConfig {
     let mut adapted = producer.clone();
     adapted.set("batch.size", batch_size.to_string());
@@ -167,7 +182,8 @@ pub(super) fn socket_timeout(client: &ClientConfig) -> Duration {
     )
 }
 
-/// Returns the configured or default `batch.size` in bytes. The sink uses less if a topic has a lower limit.
+/// Returns the configured or default `batch.size` in bytes. The sink uses less if a topic has a
+/// lower limit.
 pub(super) fn batch_size(client: &ClientConfig) -> u32 {
     number(client, "batch.size").unwrap_or(DEFAULT_BATCH_BYTES)
 }
@@ -184,8 +200,8 @@ pub(super) fn is_compressed(client: &ClientConfig) -> bool {
     codecs.any(|codec| !matches!(codec, "none" | "inherit"))
 }
 
-/// Whether the bootstrap servers name an Azure Event Hubs namespace. Its host is `NAME.servicebus.windows.net`, with other
-/// suffixes in Azure's national clouds.
+/// Whether the bootstrap servers name an Azure Event Hubs namespace. Its host is
+/// `NAME.servicebus.windows.net`, with other suffixes in Azure's national clouds.
 pub(super) fn is_event_hubs(brokers: &str) -> bool {
     brokers.to_ascii_lowercase().contains(".servicebus.")
 }
@@ -250,14 +266,16 @@ mod tests {
             let source = "source: {postgres: {url: postgres://localhost/shop, slot: orders}}";
             let kafka = format!("{{brokers: h:1, properties: {{{name}: 1}}}}");
             let file = format!("{source}\nsinks: {{events: {{kafka: {kafka}}}}}\n");
-            // The text refers to no files or environment variables, so it needs neither a path nor an environment.
+            // The text refers to no files or environment variables, so it needs neither a path nor
+            // an environment.
             Config::parse(&file, None, &|_| None)
         };
         for name in names {
             let error = parse_config_with(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}` cannot be set")), "{error}");
 
-            // librdkafka also accepts a `topic.` prefix. The parser drops such a property, so it cannot bypass the check.
+            // librdkafka also accepts a `topic.` prefix. The parser drops such a property, so it
+            // cannot bypass the check.
             let (_, sink) = parse_config_with(&format!("topic.{name}")).unwrap().sinks.remove(0);
             assert!(matches!(sink, SinkConfig::Kafka(it) if it.properties.is_empty()), "{name}");
         }
@@ -277,7 +295,8 @@ mod tests {
             ["socket.timeout.ms", "request.timeout.ms"]
                 .map(|name| producer.get(name).unwrap().parse::<u32>().unwrap())
         };
-        // The default socket timeout must be between 10 and 20 s, and a configured one must be used as it is.
+        // The default socket timeout must be between 10 and 20 s, and a configured one must be used
+        // as it is.
         for (properties, min_socket_ms, max_socket_ms) in
             [(&[][..], 10_000, 20_000), (&[("socket.timeout.ms", "60000")][..], 60_000, 60_000)]
         {
@@ -301,7 +320,8 @@ mod tests {
     #[test]
     fn only_redpanda_gets_a_longer_request_timeout_and_keeps_the_socket_timeout() {
         let producer = producer(&client(&[]), ANY_BYTES, ANY_BYTES);
-        // The second ID is that of a Kafka cluster, whose request timeout stays at a seventh of the socket timeout.
+        // The second ID is that of a Kafka cluster, whose request timeout stays at a seventh of the
+        // socket timeout.
         for (id, expected) in [("redpanda.7f3a", "30000"), ("MkU3OEVBNTcwNTJENDM2Qk", "2571")] {
             let cluster = ClusterIdentity::new(id.to_owned(), "b:9092");
             let adapted = for_cluster(&producer, Some(&cluster));

@@ -1,8 +1,10 @@
-//! Closes the producers when the sink's driver replaces them, and attributes their failures to events and topics.
+//! Closes the producers when the sink's driver replaces them, and attributes their failures to
+//! events and topics.
 //!
-//! After a failed delivery, it may be unknown whether the broker has written the event. If it has not, a later event of the same producer
-//! could be written in its place, out of order. So the producers are purged and never used again. Only then does the driver send
-//! `Report::Reset`, which makes the relay retry its unsettled events, in order.
+//! After a failed delivery, it may be unknown whether the broker has written the event. If it has
+//! not, a later event of the same producer could be written in its place, out of order. So the
+//! producers are purged and never used again. Only then does the driver send `Report::Reset`, which
+//! makes the relay retry its unsettled events, in order.
 //!
 //! A [`Diagnosis`] sorts the failures by cause. A failure is *unexplained* if neither an event nor
 //! a topic has caused it.
@@ -32,7 +34,8 @@ use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::FailureClass;
 use crate::sink::{Outcome, Report};
 
-/// After this many rejections in a row, other than for size, the topic is at fault and not its events.
+/// After this many rejections in a row, other than for size, the topic is at fault and not its
+/// events.
 const MAX_CONSECUTIVE_REJECTIONS: u32 = 3;
 
 /// The backoff after a failure that no event and no topic explains.
@@ -53,15 +56,17 @@ const UNKNOWN_BROKER: i32 = -1;
 /// The lower bound for the estimate of a size limit that cannot be read.
 const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;
 
-/// Closes the producers for one replacement. It borrows the parts of the driver's state that this updates.
+/// Closes the producers for one replacement. It borrows the parts of the driver's state that this
+/// updates.
 pub(super) struct Replacer<'a> {
     pub(super) shared: &'a Shared,
     pub(super) monitor: &'a mut MonitorShell,
 }
 
 impl Replacer<'_> {
-    /// Waits briefly for the events in flight, purges the rest, drops the producers, and acts on their failures. Returns the reports that the
-    /// relay must receive before `Report::Reset`, and how long to wait before creating new producers.
+    /// Waits briefly for the events in flight, purges the rest, drops the producers, and acts on
+    /// their failures. Returns the reports that the relay must receive before `Report::Reset`,
+    /// and how long to wait before creating new producers.
     pub(super) fn close(
         &mut self,
         producers: Arc<Producers>,
@@ -73,8 +78,9 @@ impl Replacer<'_> {
         let batch_size = producers.batch_size;
         let mut diagnosis = Diagnosis::of(&failures);
 
-        // `POLICY_VIOLATION` normally closes its topic. But Azure Event Hubs also answers with it when its throttling delay exceeds the
-        // request's timeout. If throttling is the cause, keep the topic open, and only back off.
+        // `POLICY_VIOLATION` normally closes its topic. But Azure Event Hubs also answers with it
+        // when its throttling delay exceeds the request's timeout. If throttling is the
+        // cause, keep the topic open, and only back off.
         let violates_policy =
             diagnosis.closed_topics.values().any(|code| *code == Code::PolicyViolation);
         let is_backpressure = violates_policy && self.detect_throttling(&producers);
@@ -118,8 +124,9 @@ impl Replacer<'_> {
             return (reports, Duration::ZERO);
         }
 
-        // Passing an error code allows the whole sink to be reported as blocked with that error. Do so only if a failed delivery or producer has
-        // caused the replacement. For any other reason, such as a broker that stopped answering, only back off.
+        // Passing an error code allows the whole sink to be reported as blocked with that error. Do
+        // so only if a failed delivery or producer has caused the replacement. For any
+        // other reason, such as a broker that stopped answering, only back off.
         let code = if why == Replacement::Failed {
             diagnosis.unexplained.or(fatal.map(|(code, _)| code))
         } else {
@@ -128,10 +135,11 @@ impl Replacer<'_> {
         (reports, self.record_unexplained_failure(code))
     }
 
-    /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
-    /// only those have the throttle time of the response that failed.
+    /// Returns whether a policy violation is due to throttling. It may wait for the producers' next
+    /// statistics, because only those have the throttle time of the response that failed.
     fn detect_throttling(&mut self, producers: &Producers) -> bool {
-        // On Event Hubs, which its host name identifies, assume throttling without waiting for evidence.
+        // On Event Hubs, which its host name identifies, assume throttling without waiting for
+        // evidence.
         if properties::is_event_hubs(&self.shared.error_context.brokers) {
             self.monitor.health().on_throttled(UNKNOWN_BROKER, Instant::now());
             return true;
@@ -152,8 +160,8 @@ impl Replacer<'_> {
         }
     }
 
-    /// Rereads the limits of the topics that rejected a size or a timestamp. `batch_size` is the closed producers' limit in
-    /// bytes.
+    /// Rereads the limits of the topics that rejected a size or a timestamp. `batch_size` is the
+    /// closed producers' limit in bytes.
     fn learn_limits(&self, diagnosis: &Diagnosis, batch_size: u32) {
         let topics = self.shared.topics();
         let settings = |topic: &Topic| {
@@ -162,33 +170,39 @@ impl Replacer<'_> {
             settings.unwrap_or_default()
         };
 
-        // `rejected_batch_bytes` is the size of the topic's largest rejected batch of several events, or 0 if it had none.
+        // `rejected_batch_bytes` is the size of the topic's largest rejected batch of several
+        // events, or 0 if it had none.
         for (index, rejected_batch_bytes) in &diagnosis.too_large {
             let Some(topic) = topics.by_index(*index) else { continue };
             let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
             state.size_limit.update_settings(size_settings);
             if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
-                // The limit is unknown, so estimate it at half of the rejected batch. The next producers use that as their batch size, and each
-                // further rejection halves it again. The rejected bytes can be those of several batches that were in flight together,
-                // but no batch was larger than `batch_size`.
+                // The limit is unknown, so estimate it at half of the rejected batch. The next
+                // producers use that as their batch size, and each
+                // further rejection halves it again. The rejected bytes can be those of several
+                // batches that were in flight together, but no batch was larger
+                // than `batch_size`.
                 let rejected_bytes = u32::try_from(*rejected_batch_bytes).unwrap_or(u32::MAX);
                 let half = rejected_bytes.min(batch_size) / 2;
                 state.size_limit.set_estimate(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
             }
         }
 
-        // Remember the size of each event that was too large on its own, and which setting it exceeded.
+        // Remember the size of each event that was too large on its own, and which setting it
+        // exceeded.
         for culprit in diagnosis.culprits.iter().filter(|culprit| is_size_error(culprit.code)) {
             if let Some(topic) = topics.by_index(culprit.topic()) {
-                // This code is Kafka's `RECORD_LIST_TOO_LARGE`, which means that the batch is larger than a log segment.
+                // This code is Kafka's `RECORD_LIST_TOO_LARGE`, which means that the batch is
+                // larger than a log segment.
                 let exceeds_segment = culprit.code == Code::MessageBatchTooLarge;
                 let setting = if exceeds_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
                 topic.lock().size_limit.on_rejected(culprit.size, setting, Instant::now());
             }
         }
 
-        // Remember which timestamps these topics accept, so that the sink can reject other such events without sending them.
+        // Remember which timestamps these topics accept, so that the sink can reject other such
+        // events without sending them.
         let timestamp_culprits =
             diagnosis.culprits.iter().filter(|culprit| culprit.code == Code::InvalidTimestamp);
         let topic_indexes: BTreeSet<_> = timestamp_culprits.map(FailedDelivery::topic).collect();
@@ -209,7 +223,8 @@ impl Replacer<'_> {
             }
         }
 
-        // The events of a closed topic cannot be retried to find a culprit, so they do not remain suspects.
+        // The events of a closed topic cannot be retried to find a culprit, so they do not remain
+        // suspects.
         let is_closed =
             |index| topics.by_index(index).is_some_and(|topic| topic.gate() == Gate::Closed);
         diagnosis.update_suspects(&mut self.shared.suspects.lock(), is_closed);
@@ -230,7 +245,8 @@ impl Replacer<'_> {
                     self.shared.max_event_size,
                 ),
                 _ => {
-                    // A single rejection makes the event a poison event. Several without an acknowledgement in between are reported as a problem of
+                    // A single rejection makes the event a poison event. Several without an
+                    // acknowledgement in between are reported as a problem of
                     // the topic, which an operator must fix.
                     let consecutive_rejections = state.count_rejection();
                     if consecutive_rejections >= MAX_CONSECUTIVE_REJECTIONS {
@@ -245,9 +261,9 @@ impl Replacer<'_> {
         reports
     }
 
-    /// Counts an unexplained failure, and returns the backoff, which grows while nothing is acknowledged between failures. If
-    /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
-    /// acknowledgement.
+    /// Counts an unexplained failure, and returns the backoff, which grows while nothing is
+    /// acknowledged between failures. If the failure has an error `code`, and has repeated or
+    /// needs an operator, the sink is reported as blocked until its next acknowledgement.
     fn record_unexplained_failure(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);

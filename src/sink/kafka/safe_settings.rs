@@ -1,4 +1,5 @@
-//! Chooses extra settings for a topic that the relay creates, where the brokers' defaults would fail `pgoutbox check`.
+//! Chooses extra settings for a topic that the relay creates, where the brokers' defaults would
+//! fail `pgoutbox check`.
 //!
 //! The topic must accept the largest event. If it has three or more replicas, two of them must
 //! acknowledge a write. A setting in `create_topics.config` always wins, and a broker default that
@@ -10,8 +11,9 @@ use crate::config::CreateTopics;
 
 const MIN_IN_SYNC_REPLICAS: &str = "min.insync.replicas";
 
-/// Returns the settings to add to those that the user has configured in `create_topics`. `broker_settings` holds the
-/// defaults of one broker, and is empty if they cannot be read. `max_event_size` is in bytes.
+/// Returns the settings to add to those that the user has configured in `create_topics`.
+/// `broker_settings` holds the defaults of one broker, and is empty if they cannot be read.
+/// `max_event_size` is in bytes.
 pub(super) fn additions(
     create_topics: &CreateTopics,
     broker_settings: &TopicSettings,
@@ -26,7 +28,8 @@ pub(super) fn additions(
         added.insert(MAX_MESSAGE_BYTES.to_owned(), needed_bytes.to_string());
     }
 
-    // Set `min.insync.replicas` to 2 only if the default is known to be 1. A default that cannot be read might be higher than 2.
+    // Set `min.insync.replicas` to 2 only if the default is known to be 1. A default that cannot be
+    // read might be higher than 2.
     let default_in_sync: Option<i32> = number(broker_settings, MIN_IN_SYNC_REPLICAS);
     let replicas = create_topics
         .replication_factor
@@ -50,7 +53,8 @@ mod tests {
     #[test]
     fn the_size_limit_is_raised_but_never_lowered_or_overridden() {
         let unconfigured = CreateTopics::default();
-        // Events of 8000 bytes need a limit of 10024 bytes, which includes a margin of an eighth plus 1024.
+        // Events of 8000 bytes need a limit of 10024 bytes, which includes a margin of an eighth
+        // plus 1024.
         let raised = settings(&[(MAX_MESSAGE_BYTES, "10024")]);
         assert_eq!(additions(&unconfigured, &settings(&[]), 8000), raised);
         assert_eq!(

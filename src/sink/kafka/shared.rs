@@ -1,7 +1,9 @@
-//! Holds the state of a Kafka sink that the relay's thread, librdkafka's callbacks and the sink's driver thread share.
+//! Holds the state of a Kafka sink that the relay's thread, librdkafka's callbacks and the sink's
+//! driver thread share.
 //!
-//! This state lasts as long as the sink, so it survives every replacement of the producers. It includes the most relevant
-//! recent connection error, which the sink reports instead of a bare timeout.
+//! This state lasts as long as the sink, so it survives every replacement of the producers. It
+//! includes the most relevant recent connection error, which the sink reports instead of a bare
+//! timeout.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -39,7 +41,8 @@ pub(super) struct Shared {
     /// The common properties, plus those that producers need for the delivery guarantees.
     pub(super) producer_properties: ClientConfig,
     pub(super) error_context: ErrorContext,
-    /// The identity of the cluster, from the first broker that answered. It is set before any topic accepts events.
+    /// The identity of the cluster, from the first broker that answered. It is set before any
+    /// topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
     /// The shortest producer expiry that the sink has learned.
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
@@ -47,7 +50,8 @@ pub(super) struct Shared {
     pub(super) login: Option<LoginRenewal>,
     /// The settings for creating missing topics, or `None` if the relay does not create them.
     pub(super) create_topics: Option<CreateTopics>,
-    /// The size in bytes of the largest event that the source allows. A topic's own limit should exceed it.
+    /// The size in bytes of the largest event that the source allows. A topic's own limit should
+    /// exceed it.
     pub(super) max_event_size: usize,
     /// Whether batches are compressed.
     pub(super) is_compressed: bool,
@@ -57,17 +61,19 @@ pub(super) struct Shared {
     pub(super) metrics: SinkMetrics,
     /// The runtime on which the blocking methods of admin clients await their requests.
     pub(super) runtime: Handle,
-    /// Every topic that the sink has used. The table is copied on write, so readers hold the lock only to clone the `Arc`.
+    /// Every topic that the sink has used. The table is copied on write, so readers hold the lock
+    /// only to clone the `Arc`.
     pub(super) topics: Mutex<Arc<Topics>>,
     pub(super) suspects: Mutex<Suspects>,
     /// The throttle times that brokers have reported, which the sink's monitor collects.
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. That period does
-    /// not count as a topic's idle time.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. That period
+    /// does not count as a topic's idle time.
     pub(super) unconfirmed_age: Mutex<Duration>,
-    /// The most relevant recent connection or authentication error, with the time at which it was reported.
+    /// The most relevant recent connection or authentication error, with the time at which it was
+    /// reported.
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
 }
 
@@ -93,7 +99,8 @@ impl Shared {
         Ok(admin)
     }
 
-    /// Returns a snapshot of the topic table. It lacks topics that are added later, but shares each topic's mutable state with the table.
+    /// Returns a snapshot of the topic table. It lacks topics that are added later, but shares each
+    /// topic's mutable state with the table.
     pub(super) fn topics(&self) -> Arc<Topics> {
         Arc::clone(&self.topics.lock())
     }
@@ -118,7 +125,8 @@ impl Shared {
         merged
     }
 
-    /// Sets `cluster` from the metadata of `client`. If the client has no metadata yet, this does nothing instead of waiting.
+    /// Sets `cluster` from the metadata of `client`. If the client has no metadata yet, this does
+    /// nothing instead of waiting.
     pub(super) fn identify_cluster(&self, client: &Client<impl ClientContext>) {
         // Fetch the ID only once, because the client library leaks its memory each time.
         if self.cluster.get().is_some() {
@@ -129,7 +137,8 @@ impl Shared {
         }
     }
 
-    /// Records that a broker has answered. After a disconnection, this discards the last connection error.
+    /// Records that a broker has answered. After a disconnection, this discards the last connection
+    /// error.
     pub(super) fn mark_connected(&self) {
         if !self.mailbox.is_connected() {
             *self.client_failure.lock() = None;
@@ -141,8 +150,8 @@ impl Shared {
     pub(super) fn record_client_error(&self, code: Code, reason: &str) {
         let failure = self.error_context.client_failure(code, reason);
         let are_all_brokers_down = code == Code::AllBrokersDown;
-        // "All brokers are down" must not replace the error that caused it. Nor may a transient error replace one that an
-        // operator must fix.
+        // "All brokers are down" must not replace the error that caused it. Nor may a transient
+        // error replace one that an operator must fix.
         let should_keep = |last: &Failure| {
             are_all_brokers_down
                 || (last.class() == FailureClass::Fixable
@@ -152,15 +161,17 @@ impl Shared {
             *self.client_failure.lock() = Some((Instant::now(), failure));
         }
 
-        // Mark the sink as disconnected, unless it is being throttled. A broker that delays its response beyond the socket timeout makes librdkafka
-        // drop the connection and report all brokers as down, although the cluster is up.
+        // Mark the sink as disconnected, unless it is being throttled. A broker that delays its
+        // response beyond the socket timeout makes librdkafka drop the connection and
+        // report all brokers as down, although the cluster is up.
         if are_all_brokers_down && !self.is_throttled.load(Ordering::Relaxed) {
             self.mailbox.set_connected(false);
         }
     }
 
-    /// Returns the best explanation of why the clients cannot connect: the failure to renew the credentials if there is one, and otherwise the
-    /// recorded connection error, unless that is older than `CLIENT_FAILURE_MAX_AGE`.
+    /// Returns the best explanation of why the clients cannot connect: the failure to renew the
+    /// credentials if there is one, and otherwise the recorded connection error, unless that is
+    /// older than `CLIENT_FAILURE_MAX_AGE`.
     pub(super) fn client_failure(&self) -> Option<Failure> {
         if let Some(failure) = self.login.as_ref().and_then(LoginRenewal::failure) {
             return Some(failure);

@@ -1,16 +1,16 @@
 //! Computes an event's size as Kafka counts it, and predicts whether its topic will reject it.
 //!
-//! Whenever a broker rejects an event, the sink must replace its producers, which interrupts all topics. The sink
-//! therefore rejects an uncompressed event above the limit itself, without sending it. With compression, only the broker
-//! can check the size. After it has rejected an event, others of at least that size are delayed briefly, so that they do
-//! not each cause a replacement.
+//! Whenever a broker rejects an event, the sink must replace its producers, which interrupts all
+//! topics. The sink therefore rejects an uncompressed event above the limit itself, without sending
+//! it. With compression, only the broker can check the size. After it has rejected an event, others
+//! of at least that size are delayed briefly, so that they do not each cause a replacement.
 //!
 //! Azure Event Hubs also limits the size of a request, and never answers one that exceeds the
 //! limit. The partition then stalls. An event is called *large* if its request may exceed that
 //! limit.
 //!
-//! Each topic has a [`SizeLimit`], which the sink consults before it sends an event. All sizes are in bytes, and the
-//! caller supplies the time.
+//! Each topic has a [`SizeLimit`], which the sink consults before it sends an event. All sizes are
+//! in bytes, and the caller supplies the time.
 
 use std::time::Duration;
 
@@ -24,27 +24,30 @@ const BATCH_HEADER_BYTES: usize = 61;
 /// How long after a rejection an event of at least that size is assumed to be too large.
 const REJECTION_MAX_AGE: Duration = Duration::from_secs(2);
 
-/// How long after a rejection the limit is reread frequently, because an operator may be raising it.
+/// How long after a rejection the limit is reread frequently, because an operator may be raising
+/// it.
 const FREQUENT_REREAD_PERIOD: Duration = Duration::from_secs(60);
 
-/// The largest request that Azure Event Hubs accepts. It closes the connection on a larger one, without an error.
+/// The largest request that Azure Event Hubs accepts. It closes the connection on a larger one,
+/// without an error.
 pub(super) const EVENT_HUBS_MAX_REQUEST_BYTES: usize = 1_046_528;
 
 /// An upper bound on the bytes that a produce request adds to its batch.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 
-/// How long a topic gets no [large](is_large) events after a broker has failed to answer one. Each new attempt may stall a
-/// partition.
+/// How long a topic gets no [large](is_large) events after a broker has failed to answer one. Each
+/// new attempt may stall a partition.
 const LARGE_EVENT_BACKOFF: Duration = Duration::from_secs(600);
 
-/// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`]. Merged requests stay below that
-/// limit, so only a batch that goes out alone can exceed it.
+/// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`].
+/// Merged requests stay below that limit, so only a batch that goes out alone can exceed it.
 pub(super) fn is_large(size: usize) -> bool {
     size > EVENT_HUBS_MAX_REQUEST_BYTES - REQUEST_OVERHEAD_BYTES
 }
 
-/// Returns the size of a batch that holds a single record, which is what the brokers compare with the topic's limit.
-/// The arguments are the lengths of the key, the value, and each header's name and value. `None` means null.
+/// Returns the size of a batch that holds a single record, which is what the brokers compare with
+/// the topic's limit. The arguments are the lengths of the key, the value, and each header's name
+/// and value. `None` means null.
 pub(super) fn batch_of_one(
     key: Option<usize>,
     value: Option<usize>,
@@ -89,32 +92,39 @@ pub(super) enum SizeVerdict {
     TooLarge,
     /// The topic has just rejected an event that was no larger, but this one may compress better.
     PossiblyTooLarge,
-    /// The event [is large](is_large), and a partition recently stalled because no broker answered such an event.
+    /// The event [is large](is_large), and a partition recently stalled because no broker answered
+    /// such an event.
     MayStall,
 }
 
 /// What the sink knows about a topic's size limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
-    /// The topic's `max.message.bytes` and `segment.bytes`, if they are readable. A batch must be within both.
+    /// The topic's `max.message.bytes` and `segment.bytes`, if they are readable. A batch must be
+    /// within both.
     size_settings: SizeSettings,
     /// The setting that caused the broker's last rejection, according to its error code.
     exceeded_setting: Option<&'static str>,
-    /// An estimate of the limit, for a topic whose settings cannot be read. It is derived from the size of a rejected
-    /// batch, and makes the producers build smaller batches. No event is rejected because of it.
+    /// An estimate of the limit, for a topic whose settings cannot be read. It is derived from the
+    /// size of a rejected batch, and makes the producers build smaller batches. No event is
+    /// rejected because of it.
     estimated: Option<u32>,
-    /// The size of the smallest event that a broker has rejected under this limit, and the time of the last rejection.
+    /// The size of the smallest event that a broker has rejected under this limit, and the time of
+    /// the last rejection.
     smallest_rejected: Option<(usize, Instant)>,
-    /// Whether the cached limit may be out of date, so that the broker must decide on the next event.
+    /// Whether the cached limit may be out of date, so that the broker must decide on the next
+    /// event.
     may_be_outdated: bool,
     /// When an event was last rejected for its size, locally or by a broker.
     exceeded_at: Option<Instant>,
-    /// When a partition last stalled with a large event in flight, although its metadata showed no problem.
+    /// When a partition last stalled with a large event in flight, although its metadata showed no
+    /// problem.
     large_event_stalled_at: Option<Instant>,
 }
 
 impl SizeLimit {
-    /// Returns the size of the largest batch that the topic accepts, according to its settings or else the estimate.
+    /// Returns the size of the largest batch that the topic accepts, according to its settings or
+    /// else the estimate.
     pub(super) fn bytes(&self) -> Option<u32> {
         self.configured().or(self.estimated)
     }
@@ -124,9 +134,9 @@ impl SizeLimit {
         self.size_settings.lowest().map(|(_, limit)| limit)
     }
 
-    /// Returns the names of the settings that an operator must raise for a rejected event of `size` bytes, and the lowest of
-    /// their values. If the event exceeds no known setting, this returns the one that the broker's last rejection blamed,
-    /// and `None` as the value.
+    /// Returns the names of the settings that an operator must raise for a rejected event of `size`
+    /// bytes, and the lowest of their values. If the event exceeds no known setting, this
+    /// returns the one that the broker's last rejection blamed, and `None` as the value.
     pub(super) fn settings_to_raise(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
         let exceeded = self.size_settings.exceeded_by(size);
         if exceeded.is_empty() {
@@ -158,20 +168,23 @@ impl SizeLimit {
         self.estimated = Some(size);
     }
 
-    /// Handles an operator's request to retry, before which the operator may have raised the limit. Events that the cached
-    /// limit would reject are sent to the broker again, and the backoff for large events ends.
+    /// Handles an operator's request to retry, before which the operator may have raised the limit.
+    /// Events that the cached limit would reject are sent to the broker again, and the backoff
+    /// for large events ends.
     pub(super) fn on_retry_request(&mut self) {
         // A limit that no event has exceeded is not the reason for the retry, so it stays trusted.
         self.may_be_outdated = self.exceeded_at.is_some();
         self.large_event_stalled_at = None;
     }
 
-    /// Records that an otherwise healthy partition has stalled with a large event in flight, which starts `LARGE_EVENT_BACKOFF`.
+    /// Records that an otherwise healthy partition has stalled with a large event in flight, which
+    /// starts `LARGE_EVENT_BACKOFF`.
     pub(super) fn on_large_event_stalled(&mut self, now: Instant) {
         self.large_event_stalled_at = Some(now);
     }
 
-    /// Records that a broker has rejected an event that was alone in its batch, because of `setting`.
+    /// Records that a broker has rejected an event that was alone in its batch, because of
+    /// `setting`.
     pub(super) fn on_rejected(&mut self, size: usize, setting: &'static str, now: Instant) {
         self.exceeded_setting = Some(setting);
         self.may_be_outdated = false;
@@ -180,7 +193,8 @@ impl SizeLimit {
         self.exceeded_at = Some(now);
     }
 
-    /// Decides whether to send an event whose batch would have `size` bytes, and records the time if it seems too large.
+    /// Decides whether to send an event whose batch would have `size` bytes, and records the time
+    /// if it seems too large.
     pub(super) fn check_event(
         &mut self,
         size: usize,
@@ -209,7 +223,8 @@ impl SizeLimit {
         }
     }
 
-    /// Whether an event was ever rejected for its size, so that each metadata refresh must also check for a raised limit.
+    /// Whether an event was ever rejected for its size, so that each metadata refresh must also
+    /// check for a raised limit.
     pub(super) fn was_ever_exceeded(&self) -> bool {
         self.exceeded_at.is_some()
     }
@@ -229,7 +244,8 @@ mod tests {
     const COMPRESSED: bool = true;
     const UNCOMPRESSED: bool = false;
 
-    /// Returns the settings of a topic with this `max.message.bytes`, and an unknown `segment.bytes`.
+    /// Returns the settings of a topic with this `max.message.bytes`, and an unknown
+    /// `segment.bytes`.
     fn max_message_bytes(bytes: u32) -> SizeSettings {
         SizeSettings::new(Some(bytes), None)
     }
@@ -251,10 +267,12 @@ mod tests {
 
     #[test]
     fn the_computed_size_follows_the_record_batch_format() {
-        // The terms are the batch header, the record's length, its attributes and deltas, key, value and header count.
+        // The terms are the batch header, the record's length, its attributes and deltas, key,
+        // value and header count.
         assert_eq!(batch_of_one(None, None, [].into_iter()), 61 + 1 + 3 + 1 + 1 + 1);
 
-        // The terms are the attributes and deltas, key, value, header count and two headers. Each string has a length prefix.
+        // The terms are the attributes and deltas, key, value, header count and two headers. Each
+        // string has a length prefix.
         let headers = [(2, Some(2)), (1, None)];
         let record = 3 + (1 + 1) + (2 + 64) + 1 + (1 + 2 + 1 + 2) + (1 + 1 + 1);
         assert_eq!(batch_of_one(Some(1), Some(64), headers.into_iter()), 61 + 2 + record);

@@ -1,11 +1,14 @@
-//! Reads the two topic settings that limit the size of a batch, and computes the values to raise them to.
+//! Reads the two topic settings that limit the size of a batch, and computes the values to raise
+//! them to.
 //!
-//! The sink uses them to reject oversized events locally, and to name the right setting in the fix for such an event.
+//! The sink uses them to reject oversized events locally, and to name the right setting in the fix
+//! for such an event.
 
 use super::settings::{TopicSettings, number};
 
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-/// A batch must fit into one log segment. The broker answers `RECORD_LIST_TOO_LARGE` if it does not.
+/// A batch must fit into one log segment. The broker answers `RECORD_LIST_TOO_LARGE` if it does
+/// not.
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 
 /// Kafka 4 accepts no smaller `segment.bytes`.
@@ -28,8 +31,9 @@ impl SizeSettings {
         }
     }
 
-    /// Returns the name and value of the lowest setting, which is the topic's effective limit. That limit counts as unknown
-    /// (`None`) without `max.message.bytes`, because `segment.bytes` is normally far higher.
+    /// Returns the name and value of the lowest setting, which is the topic's effective limit. That
+    /// limit counts as unknown (`None`) without `max.message.bytes`, because `segment.bytes` is
+    /// normally far higher.
     pub fn lowest(self) -> Option<(&'static str, u32)> {
         match self.message {
             Some(_) => self.known().min_by_key(|(_, limit)| *limit),
@@ -49,14 +53,16 @@ impl SizeSettings {
     }
 }
 
-/// Returns the size limit that a topic needs for records whose key and value have `size` bytes together.
+/// Returns the size limit that a topic needs for records whose key and value have `size` bytes
+/// together.
 pub(super) fn required_size_limit(size: usize) -> usize {
-    // Add an eighth and 1 KiB as a margin, which is much more than Kafka's framing adds to a record.
+    // Add an eighth and 1 KiB as a margin, which is much more than Kafka's framing adds to a
+    // record.
     size + size / 8 + 1024
 }
 
-/// Returns the argument of `kafka-configs.sh --add-config` that raises the settings `names` enough for records whose key
-/// and value have `size` bytes together.
+/// Returns the argument of `kafka-configs.sh --add-config` that raises the settings `names` enough
+/// for records whose key and value have `size` bytes together.
 pub fn raise_limits_argument(names: &[&str], size: usize) -> String {
     let limit = required_size_limit(size);
     let setting = |name: &&str| match *name {

@@ -1,4 +1,5 @@
-//! Starts a Kafka sink: connects its first producer, registers the topics that routes name, and spawns its driver thread.
+//! Starts a Kafka sink: connects its first producer, registers the topics that routes name, and
+//! spawns its driver thread.
 //!
 //! A test start (`is_dry_run`) creates nothing on the brokers, and verifies those topics before it
 //! returns. A normal start does not wait for the topics, so that a missing one does not stop the
@@ -34,7 +35,8 @@ use crate::sink::{BrokerWait, Mailbox, Pace, Report};
 /// How long brokers may take to answer for the first time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long to wait after a broker has temporarily refused a login. Amazon MSK limits the new connections per second.
+/// How long to wait after a broker has temporarily refused a login. Amazon MSK limits the new
+/// connections per second.
 const LOGIN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long a topic may take to be created, or to become known to all brokers.
@@ -60,8 +62,8 @@ pub struct KafkaStartOptions<'a> {
     pub max_event_size: usize,
     /// The topics that routes name without placeholders.
     pub topics: &'a [String],
-    /// Whether this is a test start. It tolerates a missing topic if the relay or the brokers would
-    /// create it.
+    /// Whether this is a test start. It tolerates a missing topic if the relay or the brokers
+    /// would create it.
     pub is_dry_run: bool,
     pub broker_wait: BrokerWait,
     pub mailbox: Mailbox,
@@ -81,7 +83,8 @@ impl KafkaSink {
     /// | `Fixable` | In a test start, a named topic is missing, or the user may not use or create it |
     /// | `Transient` | With [`BrokerWait::Required`], no broker has answered |
     pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
-        // If the relay creates topics, the brokers must not create them first with their own defaults.
+        // If the relay creates topics, the brokers must not create them first with their own
+        // defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
         let client_properties =
             properties::client(options.config, options.client_id, disable_auto_creation);
@@ -169,11 +172,13 @@ fn connect(
     let producers = connect_first_producer(shared, broker_wait)?;
     if !is_dry_run {
         for name in topics {
-            // Register the topic now, so that the driver fetches its metadata before its first event arrives.
+            // Register the topic now, so that the driver fetches its metadata before its first
+            // event arrives.
             shared.add_topic(&Arc::from(name.as_str()));
         }
-        // Start over if one producer is not enough, or if the cluster has turned out to be Redpanda. Redpanda needs other
-        // producer properties, which was not known when the first producer was created.
+        // Start over if one producer is not enough, or if the cluster has turned out to be
+        // Redpanda. Redpanda needs other producer properties, which was not known when the
+        // first producer was created.
         if min_producers > 1 || producers.has_outdated_properties() {
             drop(producers);
             return Producers::new(shared, min_producers, Pace::SlowStart);
@@ -220,15 +225,17 @@ fn connect_first_producer(
             return if broker_wait.is_required() { Err(failure) } else { Ok(producers) };
         }
 
-        // Close the client during the backoff, because it would otherwise reconnect within about 100 ms.
+        // Close the client during the backoff, because it would otherwise reconnect within about
+        // 100 ms.
         drop(producers);
         let retry_at = Instant::now() + LOGIN_BACKOFF;
         while let Some(remaining) = retry_at.checked_duration_since(Instant::now()) {
             thread::park_timeout(remaining);
         }
 
-        // Give up if the next attempt would have no more than another `LOGIN_BACKOFF` before the deadline. It could time
-        // out, and the operator would then see that timeout instead of the refused login.
+        // Give up if the next attempt would have no more than another `LOGIN_BACKOFF` before the
+        // deadline. It could time out, and the operator would then see that timeout instead
+        // of the refused login.
         if retry_at + LOGIN_BACKOFF >= deadline {
             return if broker_wait.is_required() {
                 Err(failure)
@@ -236,7 +243,8 @@ fn connect_first_producer(
                 Producers::new(shared, producer_count, Pace::SlowStart)
             };
         }
-        // Forget the refusal, or `wait_for_brokers` would take it for the result of the next attempt.
+        // Forget the refusal, or `wait_for_brokers` would take it for the result of the next
+        // attempt.
         *shared.client_failure.lock() = None;
     }
 }
@@ -248,15 +256,17 @@ fn is_deferred_login(failure: &Failure) -> bool {
     is_login && failure.class() == FailureClass::Transient
 }
 
-/// Waits until a broker answers, and records the cluster's identity. A failure that an operator must fix ends the wait
-/// early, and so does a [temporarily refused login](is_deferred_login). librdkafka retries all others until `deadline`.
+/// Waits until a broker answers, and records the cluster's identity. A failure that an operator
+/// must fix ends the wait early, and so does a [temporarily refused login](is_deferred_login).
+/// librdkafka retries all others until `deadline`.
 fn wait_for_brokers(
     shared: &Shared,
     producers: &Producers,
     deadline: Instant,
 ) -> Result<(), Failure> {
     loop {
-        // Polling runs librdkafka's error callback, which records what `shared.client_failure()` returns below.
+        // Polling runs librdkafka's error callback, which records what `shared.client_failure()`
+        // returns below.
         producers.poll();
         if producers.first.client().fetch_cluster_id(CONNECT_POLL_INTERVAL).is_some() {
             shared.identify_cluster(producers.first.client());
@@ -280,8 +290,8 @@ fn wait_for_brokers(
     }
 }
 
-/// Verifies that a topic exists, and waits for one that may be new. A missing topic is accepted if the brokers would create
-/// it on first use.
+/// Verifies that a topic exists, and waits for one that may be new. A missing topic is accepted if
+/// the brokers would create it on first use.
 fn wait_for_topic(
     shared: &Shared,
     producer: &Producer,
@@ -299,7 +309,8 @@ fn wait_for_topic(
             Ok(Lookup::Refused(code)) if has_timed_out || !error::is_missing(code) => {
                 return Err(shared.error_context.topic_failure(name, code));
             }
-            // The topic is still being created. That is no error, because the driver keeps requesting its metadata.
+            // The topic is still being created. That is no error, because the driver keeps
+            // requesting its metadata.
             Ok(Lookup::Pending) if has_timed_out => return Ok(()),
             Err(code) if has_timed_out => {
                 return Err(shared.error_context.client_failure(code, &code.to_string()));
@@ -310,7 +321,8 @@ fn wait_for_topic(
     }
 }
 
-/// Verifies that a topic exists, or that the brokers would let the relay create it with the settings in `create_topics`.
+/// Verifies that a topic exists, or that the brokers would let the relay create it with the
+/// settings in `create_topics`.
 fn verify_topic_exists_or_is_creatable(
     shared: &Shared,
     producer: &Producer,
@@ -339,7 +351,8 @@ mod tests {
     fn only_a_transient_login_failure_closes_the_client_for_a_backoff() {
         assert!(is_deferred_login(&Failure::transient("busy").code("_AUTHENTICATION")));
         assert!(!is_deferred_login(&Failure::fixable("denied").code("_AUTHENTICATION")));
-        // A refused TCP connection needs no backoff, because the same client may still reach another bootstrap server.
+        // A refused TCP connection needs no backoff, because the same client may still reach
+        // another bootstrap server.
         assert!(!is_deferred_login(&Failure::transient("refused").code("_TRANSPORT")));
     }
 }

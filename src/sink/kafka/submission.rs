@@ -1,7 +1,9 @@
-//! Gives events to the producers, either at once or in single batches, as [`pipelining`](super::pipelining) decides.
+//! Gives events to the producers, either at once or in single batches, as
+//! [`pipelining`](super::pipelining) decides.
 //!
-//! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
-//! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
+//! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it
+//! has it. To get exactly one batch, the driver's thread pauses the partition, gives the client as
+//! much as fits into a batch, and resumes the partition.
 //!
 //! Once a delivery has failed, no producer may be given another event, which could overtake the
 //! failed one.
@@ -85,7 +87,8 @@ impl Producers {
         self.deliveries.pipelines.lock().releasable(now_ms()).next().is_some()
     }
 
-    /// Sends the next batch of every partition that is ready for one. Pausing blocks briefly on librdkafka's threads.
+    /// Sends the next batch of every partition that is ready for one. Pausing blocks briefly on
+    /// librdkafka's threads.
     pub(super) fn release_held(&self) {
         if self.deliveries.has_failed() {
             return;
@@ -101,8 +104,8 @@ impl Producers {
             let Some(partitions) = by_producer.get(&index) else { continue };
             let paused = PausedPartitions::new(producer, partitions);
             for ((lane, _), result) in partitions.iter().zip(paused.list.elements()) {
-                // The client cannot pause a partition of a topic that it does not know. Without the pause, only a single
-                // record is certain to form a single batch.
+                // The client cannot pause a partition of a topic that it does not know. Without the
+                // pause, only a single record is certain to form a single batch.
                 let is_paused = result.error().is_ok();
                 let limit = if is_paused { self.limits.batch } else { BatchLimit::ONE_RECORD };
                 self.release_partition(producer, *lane, limit);
@@ -122,7 +125,8 @@ impl Producers {
             match send(producer, record.id, &held.event, &held.topic, partition) {
                 Ok(()) => true,
                 Err(Code::QueueFull) => false,
-                // Returning `true` removes the event from the held queue. It is then treated like an event that failed in flight.
+                // Returning `true` removes the event from the held queue. It is then treated like
+                // an event that failed in flight.
                 Err(code) => {
                     self.deliveries.fail(held.failure(lane, record, code));
                     true
@@ -141,8 +145,9 @@ impl Producers {
         }
     }
 
-    /// Whether a partition has had several batches in flight for so long, as in an outage, that the broker may forget their
-    /// producer and write them out of order. The caller must then replace the producers.
+    /// Whether a partition has had several batches in flight for so long, as in an outage, that the
+    /// broker may forget their producer and write them out of order. The caller must then
+    /// replace the producers.
     pub(super) fn has_stale_batches(&self) -> bool {
         self.deliveries.pipelines.lock().has_stale_batches(now_ms())
     }
@@ -164,7 +169,8 @@ impl<'a> PausedPartitions<'a> {
             let (_, partition) = partition::topic_and_partition(*lane);
             list.add_partition(topic, partition.cast_signed());
         }
-        // SAFETY: both pointers are valid during the call, and the list does not outlive the producer.
+        // SAFETY: both pointers are valid during the call, and the list does not outlive the
+        // producer.
         unsafe { rd_kafka_pause_partitions(producer.client().native_ptr(), list.ptr()) };
         Self { producer, list }
     }
@@ -180,7 +186,8 @@ impl Drop for PausedPartitions<'_> {
         // SAFETY: both pointers are valid during the calls.
         unsafe {
             rd_kafka_resume_partitions(client, self.list.ptr());
-            // Resuming does not wake the threads that send. A flush does, and returns at once with a timeout of 0.
+            // Resuming does not wake the threads that send. A flush does, and returns at once with
+            // a timeout of 0.
             rd_kafka_flush(client, 0);
         }
     }

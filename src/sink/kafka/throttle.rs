@@ -1,4 +1,5 @@
-//! Reads the brokers' throttle times from librdkafka's statistics. rdkafka does not expose the callback for them.
+//! Reads the brokers' throttle times from librdkafka's statistics. rdkafka does not expose the
+//! callback for them.
 //!
 //! The times distinguish a quota from a hanging broker.
 
@@ -8,7 +9,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-/// How long [`ThrottleTimes::describe`] reports a quota after a write was rejected for exceeding it.
+/// How long [`ThrottleTimes::describe`] reports a quota after a write was rejected for exceeding
+/// it.
 const REJECTION_REPORT_TIME: Duration = Duration::from_secs(10);
 
 /// The evidence that brokers are throttling the sink.
@@ -16,8 +18,8 @@ const REJECTION_REPORT_TIME: Duration = Duration::from_secs(10);
 pub(super) struct ThrottleTimes {
     /// The broker IDs and throttle times that the monitor has not taken yet.
     delays: Vec<(i32, Duration)>,
-    /// When a broker last rejected a write for exceeding a quota. Azure Event Hubs does that if throttling the write would take longer
-    /// than the request's timeout.
+    /// When a broker last rejected a write for exceeding a quota. Azure Event Hubs does that if
+    /// throttling the write would take longer than the request's timeout.
     rejected_at: Option<Instant>,
 }
 
@@ -36,9 +38,9 @@ impl ThrottleTimes {
         self.rejected_at = Some(now);
     }
 
-    /// Describes the quota that limits the sink, if any, in a clause where "it" is the sink. `is_delayed` is whether a
-    /// broker has recently delayed a request. `is_event_hubs` is whether the cluster is Azure Event Hubs, whose quota is
-    /// bought in *throughput units*.
+    /// Describes the quota that limits the sink, if any, in a clause where "it" is the sink.
+    /// `is_delayed` is whether a broker has recently delayed a request. `is_event_hubs` is
+    /// whether the cluster is Azure Event Hubs, whose quota is bought in *throughput units*.
     pub(super) fn describe(
         &self,
         is_delayed: bool,
@@ -46,7 +48,8 @@ impl ThrottleTimes {
         now: Instant,
     ) -> Option<&'static str> {
         let is_rejected = self.rejected_at.is_some_and(|at| now < at + REJECTION_REPORT_TIME);
-        // Kafka's own quotas only delay writes, so a rejected write gets the advice for Event Hubs on any cluster.
+        // Kafka's own quotas only delay writes, so a rejected write gets the advice for Event Hubs
+        // on any cluster.
         if is_rejected || (is_delayed && is_event_hubs) {
             Some(
                 "it exceeds a throughput quota (add throughput units on Azure Event Hubs, or set \
@@ -80,7 +83,8 @@ struct ThrottleMillis {
     max: u32,
 }
 
-/// Returns the ID and the longest delay of each broker that has throttled since the previous statistics.
+/// Returns the ID and the longest delay of each broker that has throttled since the previous
+/// statistics.
 pub(super) fn throttle_times(statistics: &[u8]) -> impl Iterator<Item = (i32, Duration)> {
     let ClientStatistics { brokers } = serde_json::from_slice(statistics).unwrap_or_default();
     let throttled = brokers.into_values().filter(|it| it.throttle.max > 0);

@@ -1,7 +1,9 @@
-//! Predicts whether a topic will reject an event because its timestamp is too far in the past or the future.
+//! Predicts whether a topic will reject an event because its timestamp is too far in the past or
+//! the future.
 //!
-//! A rejection by the broker forces the Kafka sink to replace its producers, which all topics share. After such a
-//! rejection, the sink therefore reads the topic's limits, and for a short time rejects such events locally.
+//! A rejection by the broker forces the Kafka sink to replace its producers, which all topics
+//! share. After such a rejection, the sink therefore reads the topic's limits, and for a short time
+//! rejects such events locally.
 
 use std::time::Duration;
 
@@ -9,10 +11,12 @@ use tokio::time::Instant;
 
 use super::settings::{TopicSettings, number};
 
-/// How long the limits are trusted. Afterwards the broker decides again, because an operator may have changed them.
+/// How long the limits are trusted. Afterwards the broker decides again, because an operator may
+/// have changed them.
 const SETTINGS_MAX_AGE: Duration = Duration::from_secs(10);
 
-/// How far a topic allows a record's timestamp to differ from the current time. `i64::MAX` means no limit.
+/// How far a topic allows a record's timestamp to differ from the current time. `i64::MAX` means no
+/// limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimestampLimit {
     max_past_ms: i64,
@@ -25,7 +29,8 @@ impl TimestampLimit {
     /// Takes the limits from a topic's settings. A setting that could not be read imposes no limit.
     pub(super) fn new(settings: &TopicSettings, now: Instant) -> Self {
         let limit = |name| {
-            // Kafka reports `i64::MAX` for "no limit", which must not hide a limit in the older setting below.
+            // Kafka reports `i64::MAX` for "no limit", which must not hide a limit in the older
+            // setting below.
             let configured = number(settings, name).filter(|limit| *limit < i64::MAX);
             // Older brokers have one setting for both directions.
             configured.or_else(|| number(settings, "message.timestamp.difference.max.ms"))
@@ -37,8 +42,8 @@ impl TimestampLimit {
         }
     }
 
-    /// Whether the topic would reject a record with this timestamp. `now` is used only to check that the limits are still
-    /// trusted; if they are not, the result is false.
+    /// Whether the topic would reject a record with this timestamp. `now` is used only to check
+    /// that the limits are still trusted; if they are not, the result is false.
     pub(super) fn would_reject(&self, timestamp_ms: i64, wall_clock_ms: i64, now: Instant) -> bool {
         let is_fresh = now.saturating_duration_since(self.read_at) < SETTINGS_MAX_AGE;
         let age_ms = wall_clock_ms.saturating_sub(timestamp_ms);

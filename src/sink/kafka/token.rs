@@ -1,7 +1,8 @@
-//! Obtains the tokens with which Kafka clients authenticate under SASL OAUTHBEARER, and gives them to librdkafka.
+//! Obtains the tokens with which Kafka clients authenticate under SASL OAUTHBEARER, and gives them
+//! to librdkafka.
 //!
-//! A token comes from a configured command, an OAuth token endpoint, or AWS IAM for Amazon MSK. The `login` module decides
-//! when to renew it. No token appears in an error or a log line.
+//! A token comes from a configured command, an OAuth token endpoint, or AWS IAM for Amazon MSK. The
+//! `login` module decides when to renew it. No token appears in an error or a log line.
 
 /// Fetches a token from an OAuth token endpoint.
 mod oidc;
@@ -68,14 +69,15 @@ async fn fetch_from_aws(iam: &AwsIam, brokers: &[String]) -> Result<Token, Failu
 #[derive(Deserialize)]
 struct EndpointAnswer {
     access_token: String,
-    /// The lifetime in seconds. It is a number, or a string from Microsoft Entra's v1 endpoint and from managed identities.
+    /// The lifetime in seconds. It is a number, or a string from Microsoft Entra's v1 endpoint and
+    /// from managed identities.
     #[serde(default)]
     expires_in: Value,
 }
 
 impl EndpointAnswer {
-    /// Parses a JSON response, or wraps a bare token. Other text that looks like JSON or HTML is an error: it may hold other
-    /// secrets, which must not be sent to a broker as a token.
+    /// Parses a JSON response, or wraps a bare token. Other text that looks like JSON or HTML is an
+    /// error: it may hold other secrets, which must not be sent to a broker as a token.
     fn parse(text: &str) -> Result<Self, &'static str> {
         // Skip a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
@@ -96,8 +98,8 @@ impl EndpointAnswer {
 }
 
 impl Token {
-    /// Parses a token endpoint's response, or a bare token. The error completes a sentence whose subject the caller supplies,
-    /// such as "the response".
+    /// Parses a token endpoint's response, or a bare token. The error completes a sentence whose
+    /// subject the caller supplies, such as "the response".
     fn parse(text: &str) -> Result<Self, &'static str> {
         let answer = EndpointAnswer::parse(text)?;
         let lifetime = answer.lifetime();
@@ -116,7 +118,8 @@ impl Token {
         Ok(Self { value: Secret::new(value), expires, extensions: Vec::new() })
     }
 
-    /// Makes `client` use this token for its future logins. If librdkafka refuses the token, this logs a warning.
+    /// Makes `client` use this token for its future logins. If librdkafka refuses the token, this
+    /// logs a warning.
     #[expect(
         unsafe_code,
         reason = "rdkafka has no safe way for its admin clients, nor for extensions"
@@ -133,13 +136,15 @@ impl Token {
             extensions.iter().map(|text| text.as_ptr()).collect();
 
         let since_epoch = self.expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        // The fallback is divided by 1000 because librdkafka converts the value to microseconds, which must not overflow.
+        // The fallback is divided by 1000 because librdkafka converts the value to microseconds,
+        // which must not overflow.
         let expires_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX / 1000);
-        // librdkafka requires a principal name, but the broker takes the client's identity from the token.
+        // librdkafka requires a principal name, but the broker takes the client's identity from the
+        // token.
         let principal = c"pgoutbox";
         let mut error: [c_char; 256] = [0; 256];
-        // SAFETY: the client outlives the call, all strings are NUL-terminated and are copied by librdkafka, and the lengths
-        // are those of the arrays.
+        // SAFETY: the client outlives the call, all strings are NUL-terminated and are copied by
+        // librdkafka, and the lengths are those of the arrays.
         let code = unsafe {
             rd_kafka_oauthbearer_set_token(
                 client.native_ptr(),

@@ -1,8 +1,9 @@
-//! Holds the table of a Kafka sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the
-//! sink's driver share them.
+//! Holds the table of a Kafka sink's topics, and the state of each. The relay's thread,
+//! librdkafka's callbacks and the sink's driver share them.
 //!
-//! A new partition count moves keys to other partitions, where their events could overtake earlier ones. It therefore
-//! stays *pending*, and is *adopted* only in the relay's next session, or when a retired topic is used again.
+//! A new partition count moves keys to other partitions, where their events could overtake earlier
+//! ones. It therefore stays *pending*, and is *adopted* only in the relay's next session, or when a
+//! retired topic is used again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -22,34 +23,40 @@ use crate::sink::{Lane, Report};
 /// The mutable state of one topic, which the lock in [`Topic`] protects.
 #[derive(Debug)]
 pub(super) struct TopicState {
-    /// The totals of sent and acknowledged events of each partition. The length is the partition count in use, or 0 if unknown.
+    /// The totals of sent and acknowledged events of each partition. The length is the partition
+    /// count in use, or 0 if unknown.
     pub(super) partition_counters: Vec<PartitionCounters>,
     /// A changed partition count, which the relay's next session adopts.
     pub(super) pending_count: Option<usize>,
     /// When a changed partition count was last adopted.
     pub(super) count_changed_at: Option<Instant>,
-    /// When the topic was last found to have been deleted and created again, which loses its records.
+    /// When the topic was last found to have been deleted and created again, which loses its
+    /// records.
     pub(super) recreated_at: Option<Instant>,
     /// The offset of each partition's last acknowledged record. It is negative if unknown.
     last_offsets: Vec<i64>,
-    /// The sequence number, in the sink's mailbox of reports, of the first announcement with the current partition count. Events are
-    /// assigned to partitions only once the relay has read that report. It is `None` until that announcement is made.
+    /// The sequence number, in the sink's mailbox of reports, of the first announcement with the
+    /// current partition count. Events are assigned to partitions only once the relay has read
+    /// that report. It is `None` until that announcement is made.
     pub(super) announcement_number: Option<u64>,
     /// What is known about the largest batch that the topic accepts.
     pub(super) size_limit: SizeLimit,
-    /// The range of record timestamps that the topic accepts. It is `None` until a broker has rejected a record's timestamp.
+    /// The range of record timestamps that the topic accepts. It is `None` until a broker has
+    /// rejected a record's timestamp.
     pub(super) timestamp_limit: Option<TimestampLimit>,
-    /// The partitions that accept no events although the topic is open, each with the time of its suspension.
+    /// The partitions that accept no events although the topic is open, each with the time of its
+    /// suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
     /// The topic's gate, the schedule of its lookups, and its stalled partitions.
     pub(super) tracker: TopicTracker,
     pub(super) usage: TopicUsage,
-    /// Partitions beyond the count in use, for which the relay may still have queued events: they were removed, or an event
-    /// asked for them before the lookup. The next announcement includes their lanes, so that those events are not stranded.
+    /// Partitions beyond the count in use, for which the relay may still have queued events: they
+    /// were removed, or an event asked for them before the lookup. The next announcement
+    /// includes their lanes, so that those events are not stranded.
     awaited_partitions: BTreeSet<u32>,
-    /// The value of each partition's `sent` counter after its last [large](size::is_large) event, which is in flight until
-    /// `acked` reaches that value. A large event may exceed the request size of Azure Event Hubs, which then never answers,
-    /// so it can explain a stall.
+    /// The value of each partition's `sent` counter after its last [large](size::is_large) event,
+    /// which is in flight until `acked` reaches that value. A large event may exceed the
+    /// request size of Azure Event Hubs, which then never answers, so it can explain a stall.
     last_large_events: BTreeMap<usize, u64>,
     /// How many events the topic has rejected without an acknowledgement in between.
     consecutive_rejections: u32,
@@ -78,8 +85,9 @@ impl TopicState {
         }
     }
 
-    /// Handles an operator's request to retry. A closed topic is looked up at once, instead of after its backoff. The cached
-    /// size and timestamp limits stop rejecting events, because the operator may have raised them.
+    /// Handles an operator's request to retry. A closed topic is looked up at once, instead of
+    /// after its backoff. The cached size and timestamp limits stop rejecting events, because
+    /// the operator may have raised them.
     pub(super) fn on_retry_request(&mut self, now: Instant) {
         self.tracker.end_backoff(now);
         self.size_limit.on_retry_request();
@@ -95,11 +103,13 @@ impl TopicState {
         }
     }
 
-    /// Counts an acknowledged event. An offset at or below the partition's previous one shows that the topic was recreated.
+    /// Counts an acknowledged event. An offset at or below the partition's previous one shows that
+    /// the topic was recreated.
     pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
         let Some(counters) = self.partition_counters.get_mut(partition) else { return };
         counters.acked += 1;
-        // A negative offset is unknown. The range excludes it, and is empty if the previous offset is unknown.
+        // A negative offset is unknown. The range excludes it, and is empty if the previous offset
+        // is unknown.
         if self.last_offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
             self.on_created();
         }
@@ -133,22 +143,25 @@ impl TopicState {
         matches!(self.tracker.gate, Gate::Unknown | Gate::NeedsLookup)
     }
 
-    /// Returns whether the relay may send events to this partition now. If not, its lane is announced when that changes.
+    /// Returns whether the relay may send events to this partition now. If not, its lane is
+    /// announced when that changes.
     pub(super) fn request_lane(&mut self, partition: u32) -> bool {
         if (partition as usize) < self.partition_counters.len() {
             return self.accepts_events(partition);
         }
-        // The count is unknown or outdated, so the partition may exist. Its events must wait for the lookup.
+        // The count is unknown or outdated, so the partition may exist. Its events must wait for
+        // the lookup.
         if self.awaits_lookup() {
             self.awaited_partitions.insert(partition);
             return false;
         }
-        // The partition does not exist. Let the relay send its events, so that the sink can reject them immediately.
+        // The partition does not exist. Let the relay send its events, so that the sink can reject
+        // them immediately.
         true
     }
 
-    /// Returns the broker ID of the partition's leader, which is -1 if it is unknown. Returns `None` if the partition accepts no
-    /// events.
+    /// Returns the broker ID of the partition's leader, which is -1 if it is unknown. Returns
+    /// `None` if the partition accepts no events.
     pub(super) fn leader_if_open(&self, partition: u32) -> Option<i32> {
         if !self.accepts_events(partition) {
             return None;
@@ -156,22 +169,23 @@ impl TopicState {
         Some(self.tracker.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
     }
 
-    /// Whether a partition is stalled or suspended, or an event was recently too large. Such a topic is looked up more often.
+    /// Whether a partition is stalled or suspended, or an event was recently too large. Such a
+    /// topic is looked up more often.
     pub(super) fn has_problem(&self, now: Instant) -> bool {
         self.tracker.stall.is_some()
             || !self.suspended_partitions.is_empty()
             || self.size_limit.was_recently_exceeded(now)
     }
 
-    /// Returns the partition count once the relay has read its announcement, and `None` before. `reports_taken` is how many
-    /// reports the relay has read from the sink's mailbox.
+    /// Returns the partition count once the relay has read its announcement, and `None` before.
+    /// `reports_taken` is how many reports the relay has read from the sink's mailbox.
     pub(super) fn announced_count(&self, reports_taken: u64) -> Option<u32> {
         let is_announced = self.announcement_number.is_some_and(|number| reports_taken >= number);
         is_announced.then(|| u32::try_from(self.partition_counters.len()).unwrap_or(u32::MAX))
     }
 
-    /// Records the partition count from a lookup, and returns whether it is the one in use. A different count stays pending until
-    /// [`TopicState::adopt_pending_count`].
+    /// Records the partition count from a lookup, and returns whether it is the one in use. A
+    /// different count stays pending until [`TopicState::adopt_pending_count`].
     pub(super) fn learn_partitions(&mut self, count: usize) -> bool {
         if self.partition_counters.is_empty() {
             self.partition_counters.resize_with(count, PartitionCounters::default);
@@ -186,8 +200,9 @@ impl TopicState {
             self.count_changed_at = Some(Instant::now());
             let acked = self.acked();
             self.partition_counters.resize_with(count, PartitionCounters::default);
-            // The first partition inherits the counts of removed ones. The topic's total must never decrease, because the
-            // sink detects progress by comparing it with an earlier total.
+            // The first partition inherits the counts of removed ones. The topic's total must never
+            // decrease, because the sink detects progress by comparing it with an
+            // earlier total.
             let acked_in_removed = acked - self.acked();
             if let Some(first) = self.partition_counters.first_mut() {
                 first.sent += acked_in_removed;
@@ -196,9 +211,10 @@ impl TopicState {
         }
     }
 
-    /// Adopts the pending partition count without waiting for the next session. This is for a retired topic, which has
-    /// nothing in flight. No event is assigned to a partition until the next announcement, which makes the relay reassign
-    /// all the events that it has queued for the topic.
+    /// Adopts the pending partition count without waiting for the next session. This is for a
+    /// retired topic, which has nothing in flight. No event is assigned to a partition until
+    /// the next announcement, which makes the relay reassign all the events that it has queued
+    /// for the topic.
     pub(super) fn adopt_count_within_session(&mut self) {
         // The lanes of removed partitions may still hold events, so they must be announced too.
         let old_partitions = (0_u32..).take(self.partition_counters.len());
@@ -208,7 +224,8 @@ impl TopicState {
         self.announcement_number = None;
     }
 
-    /// Counts a rejected event, and returns the number of rejections since the last acknowledgement.
+    /// Counts a rejected event, and returns the number of rejections since the last
+    /// acknowledgement.
     pub(super) fn count_rejection(&mut self) -> u32 {
         let acked = self.acked();
         if acked != self.acked_at_rejection {
@@ -228,7 +245,8 @@ impl TopicState {
         self.partition_counters.iter().any(|counters| counters.sent > counters.acked)
     }
 
-    /// Records that nothing is in flight, because the sink has made its producers discard their unacknowledged events.
+    /// Records that nothing is in flight, because the sink has made its producers discard their
+    /// unacknowledged events.
     pub(super) fn clear_in_flight(&mut self) {
         for counters in &mut self.partition_counters {
             counters.sent = counters.acked;
@@ -247,7 +265,8 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    /// Locks the state. Release it before putting a report into the mailbox, whose lock is always taken first.
+    /// Locks the state. Release it before putting a report into the mailbox, whose lock is always
+    /// taken first.
     pub(super) fn lock(&self) -> MutexGuard<'_, TopicState> {
         self.state.lock()
     }
@@ -286,7 +305,8 @@ pub(super) struct LockedTopic<'a> {
 impl LockedTopic<'_> {
     /// Returns a `Report::Relane` for every lane in which events of the topic may be waiting.
     pub(super) fn lane_announcements(&mut self) -> Vec<Report> {
-        // Besides one lane per partition, a topic has a "waiting lane", where its events queue until the count is announced.
+        // Besides one lane per partition, a topic has a "waiting lane", where its events queue
+        // until the count is announced.
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
         let known = (0..).take(self.state.partition_counters.len());
         let awaited = mem::take(&mut self.state.awaited_partitions);
@@ -303,8 +323,8 @@ pub(super) struct Topics {
     /// The topics in the order of their indexes.
     pub(super) list: Vec<Arc<Topic>>,
     by_name: HashMap<Arc<str>, Arc<Topic>, foldhash::fast::RandomState>,
-    /// The topics that are new or have left retirement, until the monitor takes them and starts to look them up. All clones
-    /// of the table share this list.
+    /// The topics that are new or have left retirement, until the monitor takes them and starts to
+    /// look them up. All clones of the table share this list.
     activated: Arc<Mutex<Vec<Arc<Topic>>>>,
 }
 
@@ -353,7 +373,8 @@ impl Topics {
         self.list.iter().map(|topic| topic.lock().acked()).sum()
     }
 
-    /// Returns the largest batch size, up to `max_bytes` bytes, that is within the known limit of every topic.
+    /// Returns the largest batch size, up to `max_bytes` bytes, that is within the known limit of
+    /// every topic.
     pub(super) fn batch_size(&self, max_bytes: u32) -> u32 {
         let limits = self.list.iter().filter_map(|topic| topic.lock().size_limit.bytes());
         // A topic with a limit of 0 rejects every batch, so smaller batches would not help it.
@@ -378,8 +399,9 @@ mod tests {
         assert_eq!(topic.partition_counters.len(), 6);
     }
 
-    /// The sink reports a failing topic as blocked until its total of acknowledgements exceeds the total at the time of the
-    /// failure. If the total could decrease, the topic would stay blocked although it accepts events again.
+    /// The sink reports a failing topic as blocked until its total of acknowledgements exceeds the
+    /// total at the time of the failure. If the total could decrease, the topic would stay
+    /// blocked although it accepts events again.
     #[test]
     fn removing_partitions_does_not_lower_the_total_of_acknowledgements() {
         let mut topic = TopicState::new(Instant::now());
@@ -408,7 +430,8 @@ mod tests {
     fn the_partition_count_applies_once_the_relay_has_taken_its_announcement() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(3);
-        // The argument is how many reports the relay has read. Without an announcement, no number is enough.
+        // The argument is how many reports the relay has read. Without an announcement, no number
+        // is enough.
         assert_eq!(topic.announced_count(9), None);
         topic.announcement_number = Some(5);
         assert_eq!(topic.announced_count(4), None);
@@ -421,8 +444,9 @@ mod tests {
         // The first creation, before any partition is known, must not count as a recreation.
         topic.on_created();
         topic.learn_partitions(2);
-        // Each pair is a partition and an offset. If a batch's offset is unknown, librdkafka reports its records at -1, 0
-        // and so on, so the third and fourth pairs prove nothing. Only the drop from 10 to 0 shows a recreation. The later
+        // Each pair is a partition and an offset. If a batch's offset is unknown, librdkafka
+        // reports its records at -1, 0 and so on, so the third and fourth pairs prove
+        // nothing. Only the drop from 10 to 0 shows a recreation. The later
         // drop of partition 1, from 3 to 0, has the same cause, and must not be reported again.
         let acknowledged = [(0, 7), (1, 3), (0, -1), (0, 0), (0, 10), (0, 0), (1, 0), (0, 1)];
         let was_recreated = acknowledged.map(|(partition, offset)| {

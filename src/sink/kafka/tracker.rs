@@ -1,4 +1,5 @@
-//! Tracks whether one topic accepts events, when its metadata is next due, and which of its partitions are stalled.
+//! Tracks whether one topic accepts events, when its metadata is next due, and which of its
+//! partitions are stalled.
 //!
 //! The monitor updates one tracker per topic, and supplies the time. A *sample* reads the
 //! partitions' counters. A *closure* is a change of the gate to `Closed`.
@@ -33,8 +34,9 @@ const MAX_CLOSURE_BACKOFF: Duration = Duration::from_secs(60);
 /// Whether a topic accepts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// The topic accepts no events until a lookup opens it. This is the initial state. A topic also waits here while the sink
-    /// replaces producers that do not suit it, for example because their batches exceed its size limit.
+    /// The topic accepts no events until a lookup opens it. This is the initial state. A topic also
+    /// waits here while the sink replaces producers that do not suit it, for example because
+    /// their batches exceed its size limit.
     Unknown,
     /// The topic accepts events.
     Open,
@@ -44,11 +46,13 @@ pub(super) enum Gate {
     Closed,
 }
 
-/// The monitor's record of one topic: its gate, the schedule of its metadata lookups, and how long each partition has waited.
+/// The monitor's record of one topic: its gate, the schedule of its metadata lookups, and how long
+/// each partition has waited.
 #[derive(Debug)]
 pub(super) struct TopicTracker {
     pub(super) gate: Gate,
-    /// When the gate last changed. After a closure, this is the end of the backoff, which may be in the future.
+    /// When the gate last changed. After a closure, this is the end of the backoff, which may be
+    /// in the future.
     since: Instant,
     /// The time of the last lookup, or `None` if there was none since the gate changed.
     last_lookup: Option<Instant>,
@@ -60,7 +64,8 @@ pub(super) struct TopicTracker {
     consecutive_closures: u32,
     /// The oldest delivery in flight of each partition.
     oldest_deliveries: Vec<OldestDelivery>,
-    /// The broker ID of each partition's leader, by partition, from the last lookup that found the topic.
+    /// The broker ID of each partition's leader, by partition, from the last lookup that found the
+    /// topic.
     pub(super) leaders: BTreeMap<usize, i32>,
     /// The partitions that were stalled at the last sample, if any.
     pub(super) stall: Option<Stall>,
@@ -95,7 +100,8 @@ pub(super) struct Stall {
     pub(super) partitions: Vec<usize>,
     /// The longest wait among these partitions.
     pub(super) age: Duration,
-    /// The topic's total of acknowledged events at the time of the sample. A higher total shows progress.
+    /// The topic's total of acknowledged events at the time of the sample. A higher total shows
+    /// progress.
     pub(super) acked: u64,
 }
 
@@ -122,11 +128,13 @@ impl TopicTracker {
 
     /// Closes the topic because of `code`. `acked` is its total of acknowledged events.
     ///
-    /// The topic stays closed for a backoff, even if its metadata shows nothing wrong. Metadata does not reveal a missing
-    /// write permission, so the next write may fail too. Such attempts must be rare, because each failed write forces the
-    /// sink to replace the producers that all topics share.
+    /// The topic stays closed for a backoff, even if its metadata shows nothing wrong. Metadata
+    /// does not reveal a missing write permission, so the next write may fail too. Such
+    /// attempts must be rare, because each failed write forces the sink to replace the
+    /// producers that all topics share.
     pub(super) fn close(&mut self, code: Code, acked: u64, now: Instant) {
-        // An acknowledgement since the last closure shows that the topic had recovered, so the backoff starts over.
+        // An acknowledgement since the last closure shows that the topic had recovered, so the
+        // backoff starts over.
         let earlier_closures =
             if self.acked_at_closure == acked { self.consecutive_closures } else { 0 };
         self.acked_at_closure = acked;
@@ -166,7 +174,8 @@ impl TopicTracker {
         self.last_lookup
     }
 
-    /// Returns when the next lookup is due. An open topic is looked up once per `interval`, and any other with a backoff.
+    /// Returns when the next lookup is due. An open topic is looked up once per `interval`, and any
+    /// other with a backoff.
     pub(super) fn next_lookup_at(&self, interval: Duration) -> Instant {
         let wait = if self.gate == Gate::Open {
             interval
@@ -176,11 +185,11 @@ impl TopicTracker {
         self.last_lookup.map_or(self.since, |last_lookup| last_lookup + wait)
     }
 
-    /// Takes a sample, and updates `stall`. For each partition that has had an acknowledgement since the last sample, it calls
-    /// `on_progress` with how long that partition had waited.
+    /// Takes a sample, and updates `stall`. For each partition that has had an acknowledgement
+    /// since the last sample, it calls `on_progress` with how long that partition had waited.
     ///
-    /// A partition's deliveries are acknowledged in order. If it has events in flight and got no acknowledgement between two
-    /// samples, its oldest delivery is therefore still the same.
+    /// A partition's deliveries are acknowledged in order. If it has events in flight and got no
+    /// acknowledgement between two samples, its oldest delivery is therefore still the same.
     pub(super) fn observe(
         &mut self,
         partition_counters: &[PartitionCounters],
@@ -217,8 +226,8 @@ impl TopicTracker {
         }
     }
 
-    /// Deducts an outage of the whole cluster from each partition's wait, so that the outage does not make the partitions
-    /// count as stalled.
+    /// Deducts an outage of the whole cluster from each partition's wait, so that the outage does
+    /// not make the partitions count as stalled.
     pub(super) fn deduct_outage(&mut self, outage: Duration, now: Instant) {
         for oldest in &mut self.oldest_deliveries {
             let deducted = oldest.age(now).min(outage);
@@ -252,7 +261,8 @@ impl TopicTracker {
     }
 }
 
-/// The totals of one partition's sent and acknowledged events. Their difference is the number in flight.
+/// The totals of one partition's sent and acknowledged events. Their difference is the number in
+/// flight.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PartitionCounters {
     pub(super) sent: u64,
@@ -263,7 +273,8 @@ pub(super) struct PartitionCounters {
 mod tests {
     use super::*;
 
-    /// The interval between lookups of an open topic. It has no effect here, because the tests ask only about closed ones.
+    /// The interval between lookups of an open topic. It has no effect here, because the tests ask
+    /// only about closed ones.
     const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
     /// Closes and reopens the topic, and returns the backoff of that closure.
@@ -278,9 +289,11 @@ mod tests {
     fn repeated_closures_double_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
-        // The topic's total of acknowledged events stays at 7. When it rises to 8, the backoff starts over.
+        // The topic's total of acknowledged events stays at 7. When it rises to 8, the backoff
+        // starts over.
         let first = backoff(&mut tracker, 7, now);
-        // Even the first closure needs a backoff, because each failed write replaces the producers of all topics.
+        // Even the first closure needs a backoff, because each failed write replaces the producers
+        // of all topics.
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
         assert_eq!(backoff(&mut tracker, 7, now), 2 * first);
         assert_eq!(backoff(&mut tracker, 7, now), 4 * first);
@@ -291,7 +304,8 @@ mod tests {
     fn a_retry_request_ends_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
-        // The total of acknowledged events is arbitrary, because it matters only between two closures.
+        // The total of acknowledged events is arbitrary, because it matters only between two
+        // closures.
         let acked = 7;
         tracker.close(Code::TopicAuthorizationFailed, acked, now);
         assert!(tracker.next_lookup_at(REFRESH_INTERVAL) > now);
@@ -299,7 +313,8 @@ mod tests {
         assert_eq!(tracker.next_lookup_at(REFRESH_INTERVAL), now);
     }
 
-    /// Samples two partitions at each of the given times since the start, and returns the final stall.
+    /// Samples two partitions at each of the given times since the start, and returns the final
+    /// stall.
     fn stall_after(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut tracker = TopicTracker::new(start);

@@ -22,9 +22,11 @@ pub(super) enum TopicUsage {
     /// The topic has had no event since the sample at `since`.
     Idle {
         since: Instant,
-        /// Whether the monitor has checked, during this idle period, that no events for the topic are waiting in the relay.
-        /// A topic that accepts no events looks idle even if some are, because the sink cannot see the relay's queues. The
-        /// monitor therefore asks the relay once to offer its queued events again, and any such event makes the topic `Used`.
+        /// Whether the monitor has checked, during this idle period, that no events for the topic
+        /// are waiting in the relay. A topic that accepts no events looks idle even if
+        /// some are, because the sink cannot see the relay's queues. The monitor therefore
+        /// asks the relay once to offer its queued events again, and any such event makes the
+        /// topic `Used`.
         has_asked_relay: bool,
     },
     /// A lookup has found the topic missing, and no event has arrived since. It is about to be
@@ -35,7 +37,8 @@ pub(super) enum TopicUsage {
 }
 
 impl TopicUsage {
-    /// Records an event. Returns whether the topic was retired, in which case the caller must notify the monitor.
+    /// Records an event. Returns whether the topic was retired, in which case the caller must
+    /// notify the monitor.
     pub(super) fn on_event(&mut self) -> bool {
         let was_retired = *self == Self::Retired;
         if *self != Self::Literal {
@@ -44,7 +47,8 @@ impl TopicUsage {
         was_retired
     }
 
-    /// Returns how long the topic has been `Idle`, or zero in any other state. A topic that is `Used` becomes `Idle` as of `now`.
+    /// Returns how long the topic has been `Idle`, or zero in any other state. A topic that is
+    /// `Used` becomes `Idle` as of `now`.
     pub(super) fn sample(&mut self, now: Instant) -> Duration {
         if *self == Self::Used {
             *self = Self::Idle { since: now, has_asked_relay: false };

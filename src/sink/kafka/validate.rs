@@ -10,7 +10,8 @@ use super::error::client_creation_failed;
 use crate::config::{KafkaConfig, most_similar};
 use crate::primitives::failure::Failure;
 
-/// The properties to suggest for a misspelled name. librdkafka has no interface that lists all of them.
+/// The properties to suggest for a misspelled name. librdkafka has no interface that lists all of
+/// them.
 const COMMON_PROPERTIES: [&str; 12] = [
     "compression.type",
     "linger.ms",
@@ -26,14 +27,15 @@ const COMMON_PROPERTIES: [&str; 12] = [
     "socket.timeout.ms",
 ];
 
-/// The failure code for a property name that librdkafka does not know, as opposed to an invalid value.
+/// The failure code for a property name that librdkafka does not know, as opposed to an invalid
+/// value.
 pub const UNKNOWN_PROPERTY: &str = "unknown_property";
 
 /// The URL schemes that librdkafka accepts in a broker's address.
 const BROKER_URL_SCHEMES: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
 
-/// Returns the path and the failure of each invalid setting. A path is relative to the sink's `kafka` section, such as
-/// `properties.linger.ms`.
+/// Returns the path and the failure of each invalid setting. A path is relative to the sink's
+/// `kafka` section, such as `properties.linger.ms`.
 pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
     let mut invalid = Vec::new();
 
@@ -69,7 +71,8 @@ fn has_unsupported_scheme(broker: &str) -> bool {
     !BROKER_URL_SCHEMES.contains(&scheme.to_lowercase().as_str())
 }
 
-/// Returns advice for the rejected property `name`, if it is a known pitfall or resembles a common property.
+/// Returns advice for the rejected property `name`, if it is a known pitfall or resembles a common
+/// property.
 fn suggest_fix(name: &str) -> Option<String> {
     let fix = match name {
         "sasl.jaas.config" => "set `sasl.username` and `sasl.password` instead".to_owned(),

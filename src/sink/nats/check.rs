@@ -1,6 +1,7 @@
 //! Inspects JetStream for `pgoutbox check`, without changing anything.
 //!
-//! It reports the routes whose subjects belong to no stream, and the streams that can lose acknowledged events.
+//! It reports the routes whose subjects belong to no stream, and the streams that can lose
+//! acknowledged events.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +11,12 @@ use crate::config::TargetConfig;
 use crate::primitives::failure::Failure;
 use crate::sink::TestStartDetails;
 
-/// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or `None` if the target
-/// is not a subject.
+/// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or
+/// `None` if the target is not a subject.
 ///
-/// A placeholder's value can span several dot-separated tokens, so the wildcard `>` replaces the first token that has a
-/// placeholder, and everything after it. For example, `orders.` followed by a placeholder gives `orders.>`.
+/// A placeholder's value can span several dot-separated tokens, so the wildcard `>` replaces the
+/// first token that has a placeholder, and everything after it. For example, `orders.` followed by
+/// a placeholder gives `orders.>`.
 pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
     // The configuration stores a NATS subject as a `Topic`, whose name is a template.
     let TargetConfig::Topic { topic, .. } = target else { return None };
@@ -22,8 +24,9 @@ pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
         return Some(subject);
     }
 
-    // Mark each placeholder with `*`. A route's `rename` is a regex replacement on the finished subject. It can change any
-    // token, so the filter is then just `>`, which matches every subject.
+    // Mark each placeholder with `*`. A route's `rename` is a regex replacement on the finished
+    // subject. It can change any token, so the filter is then just `>`, which matches every
+    // subject.
     let marked = topic.filled_with("*");
     let is_renamed = topic.rename.is_some();
     let mut tokens: Vec<&str> =
@@ -32,7 +35,8 @@ pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
     Some(tokens.join("."))
 }
 
-/// Returns the results of the inspection. If the JetStream API fails, that becomes a warning beside the results so far.
+/// Returns the results of the inspection. If the JetStream API fails, that becomes a warning beside
+/// the results so far.
 pub(super) async fn inspect(connection: &NatsConnection) -> TestStartDetails {
     let mut details = TestStartDetails::default();
     if let Err(failure) = inspect_streams(connection, &mut details).await {
@@ -41,7 +45,8 @@ pub(super) async fn inspect(connection: &NatsConnection) -> TestStartDetails {
     details
 }
 
-/// Adds to `details` the configured stream if it is missing, the subjects without a stream, and each stream's risks.
+/// Adds to `details` the configured stream if it is missing, the subjects without a stream, and
+/// each stream's risks.
 async fn inspect_streams(
     connection: &NatsConnection,
     details: &mut TestStartDetails,
@@ -60,7 +65,8 @@ async fn inspect_streams(
     let mut stream_names = BTreeSet::new();
     for filter in &connection.settings.subject_filters {
         let found = connection.stream_names(filter).await?;
-        // Do not warn while the configured stream has yet to be created, because it may cover these subjects.
+        // Do not warn while the configured stream has yet to be created, because it may cover these
+        // subjects.
         if found.is_empty() && details.missing.is_empty() {
             details.warnings.push(no_stream_failure(filter));
         }
@@ -79,8 +85,9 @@ async fn inspect_streams(
             if is_clustered {
                 details.warnings.push(describe(risk, "use 3 replicas"));
             } else {
-                // A single server cannot have more replicas. Its remedy is to fsync every write (`sync_interval: always`).
-                // A client cannot see whether that is already set, so this is a note instead of a warning.
+                // A single server cannot have more replicas. Its remedy is to fsync every write
+                // (`sync_interval: always`). A client cannot see whether that is
+                // already set, so this is a note instead of a warning.
                 let fix = "set the server's `sync_interval: always`, or use a cluster";
                 details.notes.push(describe(risk, fix));
             }

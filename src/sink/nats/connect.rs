@@ -19,7 +19,8 @@ use crate::sink::request::Connector;
 
 /// How often the client pings the server. It closes the connection after two unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// How many denied subjects are remembered. At this limit all are forgotten, which bounds the memory.
+/// How many denied subjects are remembered. At this limit all are forgotten, which bounds the
+/// memory.
 const MAX_DENIED_SUBJECTS: usize = 4096;
 
 /// Opens the sink's connections, and holds the settings that they need.
@@ -28,7 +29,8 @@ pub(super) struct NatsConnector {
     pub config: NatsConfig,
     /// The name under which the server lists the connection.
     pub client_name: String,
-    /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that each has a stream.
+    /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that
+    /// each has a stream.
     pub subject_filters: BTreeSet<String>,
     /// Whether this is a test start, in which no stream may be created.
     pub is_dry_run: bool,
@@ -48,7 +50,8 @@ impl ServerEvents {
         self.denials.lock().get(subject).is_some_and(|at| *at >= since)
     }
 
-    /// Signals a disconnection, or remembers the subject of a denied publish. Other events are ignored.
+    /// Signals a disconnection, or remembers the subject of a denied publish. Other events are
+    /// ignored.
     fn record(&self, event: &Event) {
         match event {
             Event::Disconnected | Event::Closed => self.disconnected.notify_one(),
@@ -78,7 +81,8 @@ impl Connector for NatsConnector {
         self.config.concurrency
     }
 
-    /// Tries the servers in order. If all fail, returns the first failure that is not transient, or else the last one.
+    /// Tries the servers in order. If all fail, returns the first failure that is not transient, or
+    /// else the last one.
     async fn connect(&self) -> Result<NatsConnection, Failure> {
         let mut failure_to_report = Failure::transient("no NATS server is configured");
         for server in &self.config.servers {
@@ -101,9 +105,10 @@ impl NatsConnector {
         let events = Arc::<ServerEvents>::default();
         let recorder = Arc::clone(&events);
 
-        // Leave reconnecting to the sink's driver. `async-nats` buffers messages while it is disconnected, and would still
-        // send them long after their requests have timed out. It cannot be told never to reconnect, because
-        // `max_reconnects(0)` means no limit, so 1 is the lowest value.
+        // Leave reconnecting to the sink's driver. `async-nats` buffers messages while it is
+        // disconnected, and would still send them long after their requests have timed out.
+        // It cannot be told never to reconnect, because `max_reconnects(0)` means no limit,
+        // so 1 is the lowest value.
         let mut options = self
             .options_with_credentials()
             .await?
@@ -119,7 +124,8 @@ impl NatsConnector {
         if let Some(files) = &self.config.tls {
             options = options.require_tls(true).tls_client_config(tls::client_config(files)?);
         }
-        // NATS normally starts TLS after the server's `INFO` greeting, but a server can require it before.
+        // NATS normally starts TLS after the server's `INFO` greeting, but a server can require it
+        // before.
         if self.config.tls_first {
             options = options.tls_first();
         }
@@ -164,7 +170,8 @@ impl NatsConnector {
     }
 }
 
-/// Reads the current value of a password, token or NKey seed. "NATS" names the secret's owner in error messages.
+/// Reads the current value of a password, token or NKey seed. "NATS" names the secret's owner in
+/// error messages.
 async fn read_secret(source: &PasswordSource) -> Result<String, Failure> {
     Ok(password::look_up_async(source, "NATS").await?.expose().to_owned())
 }

@@ -1,6 +1,7 @@
 //! Converts an event to a JetStream publish request for the NATS sink, and interprets the reply.
 //!
-//! An event counts as delivered only if the reply names a stream and the positive sequence number at which it is stored.
+//! An event counts as delivered only if the reply names a stream and the positive sequence number
+//! at which it is stored.
 
 use async_nats::header::NATS_MESSAGE_ID;
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Request};
@@ -20,18 +21,21 @@ const INSUFFICIENT_RESOURCES: u32 = 10023;
 /// The stream could not store the message, typically because it is full.
 const STREAM_STORE_FAILED: u32 = 10077;
 
-/// JetStream's reply to a publish. A reply that cannot be parsed is treated like one without any field.
+/// JetStream's reply to a publish. A reply that cannot be parsed is treated like one without any
+/// field.
 #[derive(Default, Deserialize)]
 struct PublishAck {
     stream: Option<String>,
-    /// The message's sequence number in the stream. It is 0 if the stream discards the message as a duplicate of an earlier
-    /// attempt that it never stored. NATS 2.10 does that after it has refused the earlier attempt because it was full.
+    /// The message's sequence number in the stream. It is 0 if the stream discards the message as
+    /// a duplicate of an earlier attempt that it never stored. NATS 2.10 does that after it
+    /// has refused the earlier attempt because it was full.
     seq: Option<u64>,
     error: Option<ApiError>,
 }
 
-/// Builds the request for an event. Headers with a null value are left out, and an invalid or reserved (`Nats-*`) one is an
-/// error. A stream discards the message if it has seen `deduplication_id` within a period called its *duplicate window*.
+/// Builds the request for an event. Headers with a null value are left out, and an invalid or
+/// reserved (`Nats-*`) one is an error. A stream discards the message if it has seen
+/// `deduplication_id` within a period called its *duplicate window*.
 pub(super) fn publish_request(
     event: &RoutedEvent,
     deduplication_id: &str,

@@ -40,13 +40,15 @@ struct ApiResponse {
     config: Option<StreamSettings>,
 }
 
-/// The settings of a stream that decide whether it can lose events. A `max_*` limit applies only if it is positive.
+/// The settings of a stream that decide whether it can lose events. A `max_*` limit applies only if
+/// it is positive.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct StreamSettings {
     /// Where messages are kept: `file` or `memory`.
     pub storage: String,
-    /// When messages are removed. With `interest`, a message that matches no consumer is removed at once.
+    /// When messages are removed. With `interest`, a message that matches no consumer is removed
+    /// at once.
     pub retention: String,
     /// Whether a full stream deletes its oldest messages (`old`) or rejects further ones (`new`).
     pub discard: String,
@@ -54,14 +56,16 @@ pub(super) struct StreamSettings {
     pub max_msgs: i64,
     pub max_bytes: i64,
     pub max_msgs_per_subject: i64,
-    /// Whether a subject at `max_msgs_per_subject` rejects further messages, instead of losing its oldest.
+    /// Whether a subject at `max_msgs_per_subject` rejects further messages, instead of losing its
+    /// oldest.
     pub discard_new_per_subject: bool,
     /// Whether the stream sends no acknowledgements to publishers.
     pub no_ack: bool,
 }
 
 impl NatsConnection {
-    /// Sends a request to the stream API. An error response, or the lack of a valid response, becomes a failure.
+    /// Sends a request to the stream API. An error response, or the lack of a valid response,
+    /// becomes a failure.
     async fn call_stream_api(&self, method: &str, body: Value) -> Result<ApiResponse, Failure> {
         let subject = format!("$JS.API.STREAM.{method}");
         let request = Request::new().payload(body.to_string().into()).timeout(Some(API_TIMEOUT));
@@ -111,8 +115,9 @@ impl NatsConnection {
 
         let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
         let mut created = self.send_create_request(stream, replicas).await;
-        // A single server, or a cluster that is too small, refuses the default number of replicas, so fall back to one.
-        // `call_stream_api` classifies a refusal as `Fixable`, and a timeout or temporary outage as `Transient`.
+        // A single server, or a cluster that is too small, refuses the default number of replicas,
+        // so fall back to one. `call_stream_api` classifies a refusal as `Fixable`, and a
+        // timeout or temporary outage as `Transient`.
         let is_refused =
             created.as_ref().is_err_and(|failure| failure.class() == FailureClass::Fixable);
         if is_refused && stream.replicas.is_none() {
@@ -132,7 +137,8 @@ impl NatsConnection {
         replicas: usize,
     ) -> Result<(), Failure> {
         let CreateStream { name, subjects, max_age, max_bytes, .. } = stream;
-        // For both limits, 0 means unlimited. `discard: new` makes a full stream reject events instead of deleting old ones.
+        // For both limits, 0 means unlimited. `discard: new` makes a full stream reject events
+        // instead of deleting old ones.
         let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
         let settings = json!({
             "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
@@ -141,8 +147,9 @@ impl NatsConnection {
         self.call_stream_api(&format!("CREATE.{name}"), settings).await.map(drop)
     }
 
-    /// Checks whether a publish has failed because no stream has `subject`, after trying to create the configured stream.
-    /// Returns the failure to report if there is still no such stream, and `None` if there is one or the API does not answer.
+    /// Checks whether a publish has failed because no stream has `subject`, after trying to create
+    /// the configured stream. Returns the failure to report if there is still no such stream,
+    /// and `None` if there is one or the API does not answer.
     pub(super) async fn diagnose_missing_stream(&self, subject: &str) -> Option<Failure> {
         let diagnosis = async {
             let _guard = self.diagnosis_lock.lock().await;

@@ -1,4 +1,5 @@
-//! Publishes on a connection's shared channel, and translates what the AMQP client lapin reports into [`BrokerEvent`]s.
+//! Publishes on a connection's shared channel, and translates what the AMQP client lapin reports
+//! into [`BrokerEvent`]s.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -23,21 +24,25 @@ use crate::primitives::metrics::SinkMetrics;
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for the broker's reason for closing the connection, or for its rejection of a running probe.
+/// How long to wait for the broker's reason for closing the connection, or for its rejection of a
+/// running probe.
 const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The tag that a message was given in [`PublishChannel::publish`], and whether the broker has acked (`true`) or nacked it.
+/// The tag that a message was given in [`PublishChannel::publish`], and whether the broker has
+/// acked (`true`) or nacked it.
 type Confirm = (u64, Result<bool, Error>);
 
 /// The shared channel, with the publishes and the probe that await the broker's answer.
 pub(super) struct PublishChannel {
-    /// The connection (`broker`), its shared channel (`channel`), and lapin's notifications about the connection (`events`).
+    /// The connection (`broker`), its shared channel (`channel`), and lapin's notifications about
+    /// the connection (`events`).
     pub(super) link: Link,
     /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
     /// The running probe, if there is one.
     probe: Option<BoxFuture<'static, BrokerEvent>>,
-    /// Renews the connection's token in the background. It ends if there is nothing to renew, and `Fuse` then keeps it pending.
+    /// Renews the connection's token in the background. It ends if there is nothing to renew, and
+    /// `Fuse` then keeps it pending.
     token_renewal: Fuse<BoxFuture<'static, ()>>,
     health_checks: Interval,
 }
@@ -50,18 +55,21 @@ impl PublishChannel {
         Self { link, confirms: FuturesUnordered::new(), probe: None, token_renewal, health_checks }
     }
 
-    /// Starts to publish a message on the shared channel. `tag` identifies it in the resulting `BrokerEvent::Confirmed`.
+    /// Starts to publish a message on the shared channel. `tag` identifies it in the resulting
+    /// `BrokerEvent::Confirmed`.
     pub(super) fn publish(&mut self, tag: u64, message: AmqpMessage) {
         let channel = Arc::clone(&self.link.channel);
         let mut confirm = async move { (tag, publish(&channel, message).await) }.boxed();
-        // Poll the future once now, because lapin sends messages in the order in which their futures are first polled.
+        // Poll the future once now, because lapin sends messages in the order in which their
+        // futures are first polled.
         if let Some(completed) = confirm.as_mut().now_or_never() {
             confirm = ready(completed).boxed();
         }
         self.confirms.push(confirm);
     }
 
-    /// Starts a probe. `failed_probes` counts the earlier failed probes of the same destination, and lengthens the timeout.
+    /// Starts a probe. `failed_probes` counts the earlier failed probes of the same destination,
+    /// and lengthens the timeout.
     pub(super) fn probe(&mut self, message: AmqpMessage, failed_probes: u32) {
         self.probe = Some(probe(Arc::clone(&self.link.broker), message, failed_probes).boxed());
     }
@@ -69,8 +77,9 @@ impl PublishChannel {
     /// Replaces the shared channel after `delay`, and discards the pending confirms and the probe.
     pub(super) async fn reopen(&mut self, delay: Duration) -> BrokerEvent {
         self.confirms.clear();
-        // Dropping the probe closes its channel, and lapin fails the whole connection if the broker closes that channel at the
-        // same time. So give the broker time to reject the probe first.
+        // Dropping the probe closes its channel, and lapin fails the whole connection if the broker
+        // closes that channel at the same time. So give the broker time to reject the probe
+        // first.
         timeout(REASON_TIMEOUT, OptionFuture::from(self.probe.take())).await.ok();
 
         sleep(delay).await;
@@ -82,8 +91,9 @@ impl PublishChannel {
         }
     }
 
-    /// Waits for a confirm, the probe's result, a connection event or the next health check, and appends the resulting events.
-    /// This is cancel safe. The caller must pass an error to [`Self::on_error`].
+    /// Waits for a confirm, the probe's result, a connection event or the next health check, and
+    /// appends the resulting events. This is cancel safe. The caller must pass an error to
+    /// [`Self::on_error`].
     pub(super) async fn next_events(&mut self, events: &mut Vec<BrokerEvent>) -> Result<(), Error> {
         tokio::select! {
             Some(first) = self.confirms.next() => return self.collect_confirms(Some(first), events),
@@ -106,8 +116,9 @@ impl PublishChannel {
         Ok(())
     }
 
-    /// Appends the returns and then the confirms that have arrived. `first` is a confirm that the caller has already received.
-    /// If publishes have failed, this returns one of their errors, preferably one with an AMQP reply code.
+    /// Appends the returns and then the confirms that have arrived. `first` is a confirm that the
+    /// caller has already received. If publishes have failed, this returns one of their errors,
+    /// preferably one with an AMQP reply code.
     fn collect_confirms(
         &mut self,
         first: Option<Confirm>,
@@ -126,8 +137,9 @@ impl PublishChannel {
             }
         }
 
-        // Insert the returns before the confirms. The broker also acks a returned message, which would count as delivered
-        // if its confirm came first. An envelope identifies the message by its exchange, routing key and ID.
+        // Insert the returns before the confirms. The broker also acks a returned message, which
+        // would count as delivered if its confirm came first. An envelope identifies the
+        // message by its exchange, routing key and ID.
         let returns = self.link.broker.take_returns(&self.link.channel);
         let returns = returns.map(|(envelope, failure)| BrokerEvent::Returned(envelope, failure));
         events.splice(first_confirm_index..first_confirm_index, returns);
@@ -138,7 +150,8 @@ impl PublishChannel {
     /// channel numbers. For a healthy connection it returns `Tick`, on which the state machine
     /// checks its timeouts.
     ///
-    /// Channel numbers run out because the sink cannot reuse them: lapin fails on a number that the server has closed before.
+    /// Channel numbers run out because the sink cannot reuse them: lapin fails on a number that the
+    /// server has closed before.
     fn check_health(&self) -> BrokerEvent {
         let server = &self.link.broker.error_context.server;
         let (message, code) = if !self.link.is_up() {
@@ -154,8 +167,8 @@ impl PublishChannel {
         BrokerEvent::ConnectionLost(Failure::transient(message).code(code))
     }
 
-    /// Determines whether `error` has closed only the channel or the whole connection, and appends the matching event.
-    /// `sink` is the sink's name, for the log.
+    /// Determines whether `error` has closed only the channel or the whole connection, and appends
+    /// the matching event. `sink` is the sink's name, for the log.
     pub(super) async fn on_error(
         &mut self,
         error: Error,
@@ -167,8 +180,9 @@ impl PublishChannel {
             Some(_) => error,
             None => self.close_reason(events).await.unwrap_or(error),
         };
-        // Report the confirms that arrived before the error, so that those messages are not sent again. The errors of the
-        // other publishes are ignored, because they result from the same closure.
+        // Report the confirms that arrived before the error, so that those messages are not sent
+        // again. The errors of the other publishes are ignored, because they result from
+        // the same closure.
         self.collect_confirms(None, events).ok();
 
         let code = error::reply_code(&error);
@@ -186,12 +200,15 @@ impl PublishChannel {
         });
     }
 
-    /// Waits for the error with which the broker closed the channel, and appends any other events that arrive meanwhile.
+    /// Waits for the error with which the broker closed the channel, and appends any other events
+    /// that arrive meanwhile.
     ///
-    /// A publish on a closing channel fails with a generic error, and the broker's reply code arrives separately. Without
-    /// that code, the closed channel would count as a lost connection, and the message that caused it would be published again.
+    /// A publish on a closing channel fails with a generic error, and the broker's reply code
+    /// arrives separately. Without that code, the closed channel would count as a lost
+    /// connection, and the message that caused it would be published again.
     async fn close_reason(&mut self, events: &mut Vec<BrokerEvent>) -> Option<Error> {
-        // A live connection gets the normal timeout for a broker's response. A closed one needs only a brief wait.
+        // A live connection gets the normal timeout for a broker's response. A closed one needs
+        // only a brief wait.
         let max_wait =
             if self.link.broker.is_connected() { RESPONSE_TIMEOUT } else { REASON_TIMEOUT };
         let reason = async {
@@ -219,14 +236,15 @@ fn translate(event: Event) -> Result<Option<BrokerEvent>, Error> {
     }
 }
 
-/// Publishes a message, waits for its confirm, and returns whether that is an ack. An ack does not prove delivery, because
-/// the broker also acks a message that it has returned.
+/// Publishes a message, waits for its confirm, and returns whether that is an ack. An ack does not
+/// prove delivery, because the broker also acks a message that it has returned.
 pub(super) async fn publish(channel: &Channel, message: AmqpMessage) -> Result<bool, Error> {
     let AmqpMessage { envelope, properties, body, .. } = message;
     // A `ShortString` holds at most 255 bytes. `AmqpMessage::new` has checked that both names fit.
     let exchange = ShortString::from(&*envelope.exchange);
     let routing_key = ShortString::from(&*envelope.routing_key);
-    // `mandatory` makes the broker return an unroutable message instead of dropping it. RabbitMQ does not support `immediate`.
+    // `mandatory` makes the broker return an unroutable message instead of dropping it. RabbitMQ
+    // does not support `immediate`.
     let options = BasicPublishOptions { mandatory: true, immediate: false };
     let confirm = channel.basic_publish(exchange, routing_key, options, &body, properties).await?;
     Ok(confirm.await?.is_ack())

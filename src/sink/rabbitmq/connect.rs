@@ -1,5 +1,5 @@
-//! Opens a RabbitMQ sink's connection, at the start and whenever its driver reconnects. The configured servers are tried in
-//! order, each with a timeout.
+//! Opens a RabbitMQ sink's connection, at the start and whenever its driver reconnects. The
+//! configured servers are tried in order, each with a timeout.
 //!
 //! This module opens the socket itself, and gives it to lapin, the AMQP client. The sink can
 //! therefore close the socket at any time, and a [`Tap`] can inspect the incoming bytes for what
@@ -34,13 +34,15 @@ use crate::primitives::failure::{Failure, FailureClass};
 /// How long connecting and logging in to one server may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The largest AMQP frame to negotiate, which is RabbitMQ's own default. It bounds lapin's memory for one frame.
+/// The largest AMQP frame to negotiate, which is RabbitMQ's own default. It bounds lapin's memory
+/// for one frame.
 pub(super) const MAX_FRAME_BYTES: u32 = 131_072;
 
 /// Opens connections, and remembers which server to try first.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
-    /// A copy of the sink's configuration, whose `servers` are rotated so that the one to try next comes first.
+    /// A copy of the sink's configuration, whose `servers` are rotated so that the one to try next
+    /// comes first.
     config: RabbitMqConfig,
     /// The name under which the broker lists the connection.
     name: String,
@@ -51,24 +53,28 @@ impl Connector {
         Self { config: config.clone(), name: name.to_owned() }
     }
 
-    /// Moves the current server to the end of the list, so that the next attempt starts with another one.
+    /// Moves the current server to the end of the list, so that the next attempt starts with
+    /// another one.
     pub(super) fn rotate_servers(&mut self) {
         if !self.config.servers.is_empty() {
             self.config.servers.rotate_left(1);
         }
     }
 
-    /// Connects to the first server that accepts the login. Returns the connection with an open channel for publishing.
+    /// Connects to the first server that accepts the login. Returns the connection with an open
+    /// channel for publishing.
     ///
     /// # Errors
     ///
-    /// If all servers fail, returns the first failure that an operator must fix, or else the last failure.
+    /// If all servers fail, returns the first failure that an operator must fix, or else the last
+    /// failure.
     pub(super) async fn connect(&mut self) -> Result<Link, Failure> {
         let mut failure_to_report = Failure::configuration("no RabbitMQ server is configured");
         for (index, server) in self.config.servers.iter().enumerate() {
             match self.connect_to(server).await {
                 Ok(link) => {
-                    // Move this server to the front, where `rotate_servers` expects the current one.
+                    // Move this server to the front, where `rotate_servers` expects the current
+                    // one.
                     self.config.servers.rotate_left(index);
                     return Ok(link);
                 }
@@ -83,7 +89,8 @@ impl Connector {
         Err(failure_to_report)
     }
 
-    /// Returns the source of the password, if the login uses one that can change while the relay runs.
+    /// Returns the source of the password, if the login uses one that can change while the relay
+    /// runs.
     pub(super) fn rotating_password(&self) -> Option<&PasswordSource> {
         let source = self.config.password.as_ref()?;
         match (&self.config.sasl, source) {
@@ -129,8 +136,8 @@ impl Connector {
                 Sasl::Plain => server.username.clone(),
                 Sasl::External => "the client certificate".to_owned(),
             },
-            // A fix can be a `rabbitmqadmin` command. It needs the management API's URL, and names the queues from the
-            // sink's `create` section.
+            // A fix can be a `rabbitmqadmin` command. It needs the management API's URL, and names
+            // the queues from the sink's `create` section.
             management: self.config.management.as_ref().map(|it| it.url.clone()),
             create: self.config.create.clone(),
         };
@@ -148,7 +155,8 @@ impl Connector {
     ) -> Result<Link, Failure> {
         let tap = Arc::new(Tap::default());
         let (stream, socket_guard) = self.open_stream(server, error_context, &tap).await?;
-        // A separately configured password overrides the URL's. It is read for each connection, so that it can be rotated.
+        // A separately configured password overrides the URL's. It is read for each connection, so
+        // that it can be rotated.
         let password = match &self.config.password {
             Some(source) => password::look_up_async(source, "rabbitmq").await?,
             None => server.password.clone(),
@@ -170,7 +178,8 @@ impl Connector {
         let max_message_size = self.config.max_message_size;
         let broker = BrokerConnection {
             error_context: error_context.clone(),
-            // Unless `max_message_size` is configured, the limit is the default of the version in the greeting.
+            // Unless `max_message_size` is configured, the limit is the default of the version in
+            // the greeting.
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
             credentials: Box::new(Credentials::new(self.clone(), server.clone(), password)),
@@ -178,13 +187,14 @@ impl Connector {
             connection,
             _socket_guard: socket_guard,
         };
-        // `login_failure` suspects a wrong port if the server sent no greeting. After a successful login, it has sent one.
+        // `login_failure` suspects a wrong port if the server sent no greeting. After a successful
+        // login, it has sent one.
         let has_greeted = true;
         Link::open(broker).await.map_err(|error| error_context.login_failure(&error, has_greeted))
     }
 
-    /// Opens the TCP or TLS stream, and lets `tap` see everything that is read from it. Dropping the returned guard shuts the
-    /// socket down.
+    /// Opens the TCP or TLS stream, and lets `tap` see everything that is read from it. Dropping
+    /// the returned guard shuts the socket down.
     async fn open_stream(
         &self,
         server: &AmqpUrl,
@@ -245,7 +255,8 @@ impl Connector {
             .with_client_property("product".into(), "pgoutbox".into())
             .with_client_property("version".into(), env!("CARGO_PKG_VERSION").into());
 
-        // The callback yields the stream only once, so lapin can never open a connection of its own.
+        // The callback yields the stream only once, so lapin can never open a connection of its
+        // own.
         let stream = Mutex::new(Some(stream));
         let connect = async move |_: AMQPUri, _: BrokerRuntime| {
             let stream = stream.lock().take();
@@ -257,8 +268,9 @@ impl Connector {
         Connection::connector(uri, runtime::current(), connect, properties).await
     }
 
-    /// Returns a failure if the server's greeting lacks the configured SASL mechanism. lapin requests the mechanism regardless,
-    /// and the server then closes the connection without a reason.
+    /// Returns a failure if the server's greeting lacks the configured SASL mechanism. lapin
+    /// requests the mechanism regardless, and the server then closes the connection without a
+    /// reason.
     fn unsupported_mechanism_failure(
         &self,
         error_context: &AmqpErrorContext,

@@ -1,4 +1,5 @@
-//! Creates missing exchanges, queues and bindings, if a RabbitMQ sink has a `create` section in its configuration.
+//! Creates missing exchanges, queues and bindings, if a RabbitMQ sink has a `create` section in its
+//! configuration.
 //!
 //! The sink does this at its start, and before the first message to an exchange. Each exchange and
 //! queue is first declared passively, which only checks that it exists. An existing one is thus
@@ -22,7 +23,8 @@ use super::tap::Greeting;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME_BYTES};
 use crate::primitives::failure::{Failure, FailureClass};
 
-/// Remembers the destinations that are known to exist, so that they are not declared for every message.
+/// Remembers the destinations that are known to exist, so that they are not declared for every
+/// message.
 #[derive(Debug)]
 pub(super) struct DeclaredDestinations {
     /// The sink's `create` section, which also lists the queues to bind to each exchange.
@@ -38,8 +40,9 @@ impl DeclaredDestinations {
         Self { config, exchanges: HashSet::default(), queues: HashSet::default() }
     }
 
-    /// Handles a message that the broker could not route. If a configured queue should have received it, this returns the
-    /// queue's name and forgets the destination, so that it is declared again before its next message.
+    /// Handles a message that the broker could not route. If a configured queue should have
+    /// received it, this returns the queue's name and forgets the destination, so that it is
+    /// declared again before its next message.
     pub(super) fn on_no_route(&mut self, envelope: &Envelope) -> Option<String> {
         let queue = self.config.queue_for(&envelope.exchange, &envelope.routing_key)?;
         match &*envelope.exchange {
@@ -63,7 +66,8 @@ impl DeclaredDestinations {
             "" => (&mut self.queues, &envelope.routing_key),
             _ => (&mut self.exchanges, &envelope.exchange),
         };
-        // Routes can produce any number of names, so bound the memory. Forgetting a destination only costs another check.
+        // Routes can produce any number of names, so bound the memory. Forgetting a destination
+        // only costs another check.
         if known.len() >= MAX_TRACKED_NAMES {
             known.clear();
         }
@@ -89,13 +93,14 @@ struct Declarer<'a> {
 }
 
 impl BrokerConnection {
-    /// Ensures that `exchange` exists with its configured queues and bindings. For the default exchange, it ensures that the
-    /// queue `routing_key` exists. Returns a description of each exchange and queue that was missing.
+    /// Ensures that `exchange` exists with its configured queues and bindings. For the default
+    /// exchange, it ensures that the queue `routing_key` exists. Returns a description of each
+    /// exchange and queue that was missing.
     ///
     /// # Errors
     ///
-    /// The failure is `Fixable` if the user lacks permission or a queue's name is too long. It is `Transient` if the broker does
-    /// not answer, or refuses for another reason.
+    /// The failure is `Fixable` if the user lacks permission or a queue's name is too long. It is
+    /// `Transient` if the broker does not answer, or refuses for another reason.
     pub(super) async fn create(
         &self,
         config: &CreateExchanges,
@@ -128,9 +133,9 @@ impl BrokerConnection {
         Ok(declarer.missing)
     }
 
-    /// Calls [`Self::create`] for each of `exchanges`, and for each of the default exchange's `queues`. It stops at the first
-    /// failure, and returns it with the name of its exchange or queue. Otherwise it returns the descriptions of the objects
-    /// that were missing.
+    /// Calls [`Self::create`] for each of `exchanges`, and for each of the default exchange's
+    /// `queues`. It stops at the first failure, and returns it with the name of its exchange or
+    /// queue. Otherwise it returns the descriptions of the objects that were missing.
     pub(super) async fn create_all(
         &self,
         config: &CreateExchanges,
@@ -138,8 +143,9 @@ impl BrokerConnection {
         queues: &[String],
         is_dry_run: bool,
     ) -> Result<Vec<String>, FailureAtDestination> {
-        // Turn both lists into the `exchange` and `routing_key` arguments of `create`. A named exchange needs no routing
-        // key. A queue is addressed as the default exchange (""), with its own name as the routing key.
+        // Turn both lists into the `exchange` and `routing_key` arguments of `create`. A named
+        // exchange needs no routing key. A queue is addressed as the default exchange (""),
+        // with its own name as the routing key.
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
         let queues = queues.iter().map(|queue| ("", queue.as_str()));
 
@@ -154,14 +160,16 @@ impl BrokerConnection {
     }
 }
 
-/// Keeps the first mention of each object. A dry run finds a missing queue once for every exchange that it is bound to.
+/// Keeps the first mention of each object. A dry run finds a missing queue once for every exchange
+/// that it is bound to.
 fn remove_duplicates(objects: &mut Vec<String>) {
     let mut seen = HashSet::new();
     objects.retain(|object| seen.insert(object.clone()));
 }
 
 impl Declarer<'_> {
-    /// Checks whether the object exists. If not, records it in `missing`, and creates it unless this is a dry run.
+    /// Checks whether the object exists. If not, records it in `missing`, and creates it unless
+    /// this is a dry run.
     async fn ensure(&mut self, object: BrokerObject<'_>) -> Result<(), Failure> {
         let is_passive = true;
         match with_response_timeout(self.declare(object, is_passive)).await {
@@ -184,7 +192,8 @@ impl Declarer<'_> {
         Ok(())
     }
 
-    /// Declares a durable exchange or queue. A passive declaration creates nothing, and fails if the object is missing.
+    /// Declares a durable exchange or queue. A passive declaration creates nothing, and fails if
+    /// the object is missing.
     async fn declare(&self, object: BrokerObject<'_>, is_passive: bool) -> Result<(), Error> {
         match object {
             BrokerObject::Exchange(name) => {
@@ -209,7 +218,8 @@ impl Declarer<'_> {
         }
     }
 
-    /// The arguments of a new queue. The broker ignores them in a passive declaration, so an existing queue may have others.
+    /// The arguments of a new queue. The broker ignores them in a passive declaration, so an
+    /// existing queue may have others.
     fn queue_arguments(&self) -> FieldTable {
         let mut arguments = FieldTable::default();
         let kind = AMQPValue::LongString(LongString::from(self.config.queue_type));
@@ -217,8 +227,9 @@ impl Declarer<'_> {
 
         let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
 
-        // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions
-        // have no default limit, and with -1 they would drop a message at its first redelivery.
+        // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit
+        // is -1. Earlier versions have no default limit, and with -1 they would drop a
+        // message at its first redelivery.
         if self.config.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
             arguments.insert(ShortString::from("x-delivery-limit"), AMQPValue::LongInt(-1));
         }

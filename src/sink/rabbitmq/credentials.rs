@@ -1,7 +1,8 @@
 //! Keeps a connection's token valid, and tells an expired secret from a missing permission.
 //!
-//! When an OAuth 2 token expires, RabbitMQ 4.2.6 and later close the connection. Earlier versions keep it open, and answer
-//! each publish with `ACCESS_REFUSED`, as they do if a permission is missing. The sink has two defenses:
+//! When an OAuth 2 token expires, RabbitMQ 4.2.6 and later close the connection. Earlier versions
+//! keep it open, and answer each publish with `ACCESS_REFUSED`, as they do if a permission is
+//! missing. The sink has two defenses:
 //!
 //! - [`renew_tokens`] runs beside the publishing, and replaces a JSON Web Token before it expires.
 //! - Before the sink reports a missing permission, it makes sure that the connection's secret is
@@ -28,8 +29,9 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two attempts once the token has expired.
 const OVERDUE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For this long after a login, a password that states no expiry counts as valid. A single-use password fails every test login,
-/// so a missing permission would otherwise cause endless reconnects, and never be reported.
+/// For this long after a login, a password that states no expiry counts as valid. A single-use
+/// password fails every test login, so a missing permission would otherwise cause endless
+/// reconnects, and never be reported.
 const MIN_PASSWORD_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The secret of one connection, and the means to test a secret on the same server.
@@ -60,14 +62,15 @@ impl Credentials {
         self.secret.lock().clone()
     }
 
-    /// Whether the token was replaced since the login. The broker may then still be using the old one: before version 4.2.6, its
-    /// authentication cache confirms a renewal without passing it on.
+    /// Whether the token was replaced since the login. The broker may then still be using the old
+    /// one: before version 4.2.6, its authentication cache confirms a renewal without passing
+    /// it on.
     pub(super) fn was_renewed(&self) -> bool {
         *self.secret.lock() != self.login_secret
     }
 
-    /// Whether the broker no longer accepts `secret`. The broker is asked because its clock may differ from ours, and
-    /// because an opaque token does not state its expiry.
+    /// Whether the broker no longer accepts `secret`. The broker is asked because its clock may
+    /// differ from ours, and because an opaque token does not state its expiry.
     pub(super) async fn has_expired(
         &self,
         secret: &Secret,
@@ -87,8 +90,9 @@ impl Credentials {
     }
 }
 
-/// Renews the connection's token whenever half of its remaining lifetime has passed, so that the attempts become more
-/// frequent if they fail. Returns immediately unless the secret is a JSON Web Token from a file or a command.
+/// Renews the connection's token whenever half of its remaining lifetime has passed, so that the
+/// attempts become more frequent if they fail. Returns immediately unless the secret is a JSON Web
+/// Token from a file or a command.
 pub(super) async fn renew_tokens(broker: Arc<BrokerConnection>) {
     let credentials = &broker.credentials;
     let Some(source) = credentials.connector.rotating_password() else { return };
@@ -118,8 +122,9 @@ async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Resu
         return Err(Failure::fixable("the new password is not a JSON Web Token with an expiry"));
     }
 
-    // The broker closes a connection whose new token it rejects, although the old one may still be valid. Any other
-    // failure of the test, such as a connection limit, must not prevent the renewal.
+    // The broker closes a connection whose new token it rejects, although the old one may still be
+    // valid. Any other failure of the test, such as a connection limit, must not prevent the
+    // renewal.
     let login = credentials.connector.test_login(&credentials.server, &token, error_context).await;
     if let Err(failure) = login
         && is_access_denied(&failure)
@@ -127,8 +132,8 @@ async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Resu
         return Err(failure);
     }
 
-    // This has no timeout, because RabbitMQ does not answer while a memory or disk alarm blocks the connection. Heartbeats detect
-    // a dead connection.
+    // This has no timeout, because RabbitMQ does not answer while a memory or disk alarm blocks the
+    // connection. Heartbeats detect a dead connection.
     let updated = connection.update_secret(token.expose().into(), "token renewal".into()).await;
     updated.map_err(|error| error_context.connection_failure(&error))?;
     *credentials.secret.lock() = token;
@@ -141,7 +146,8 @@ pub(super) fn is_jwt(secret: &Secret) -> bool {
     password::jwt_expiry(secret.expose()).is_some()
 }
 
-/// Returns how long a token stays valid, which is zero once it has expired, or `None` if the secret states no expiry.
+/// Returns how long a token stays valid, which is zero once it has expired, or `None` if the secret
+/// states no expiry.
 fn remaining_lifetime(secret: &Secret) -> Option<Duration> {
     let expiry = password::jwt_expiry(secret.expose())?;
     Some(expiry.duration_since(SystemTime::now()).unwrap_or_default())

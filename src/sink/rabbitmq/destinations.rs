@@ -1,13 +1,16 @@
-//! Tracks which RabbitMQ destinations accept messages, so that the sink's state machine can decide how to publish each one.
+//! Tracks which RabbitMQ destinations accept messages, so that the sink's state machine can decide
+//! how to publish each one.
 //!
 //! RabbitMQ does not say which message has caused a problem on the shared channel:
 //!
-//! - It closes the channel because of one publish, without naming it. The reply code shows only whether a message or an
-//!   exchange is at fault. Either all unconfirmed messages become *suspects*, or all their exchanges do.
-//! - A quorum queue without a majority confirms nothing, and can delay other queues: RabbitMQ stops reading from a channel
-//!   for a minute after its first message to such a queue. When confirms time out, the destinations of all unconfirmed
-//!   messages are therefore *in doubt*. While any destination is in doubt, others may have lost their majority too, so
-//!   each must confirm a message on a separate channel before it may use the shared one.
+//! - It closes the channel because of one publish, without naming it. The reply code shows only
+//!   whether a message or an exchange is at fault. Either all unconfirmed messages become
+//!   *suspects*, or all their exchanges do.
+//! - A quorum queue without a majority confirms nothing, and can delay other queues: RabbitMQ stops
+//!   reading from a channel for a minute after its first message to such a queue. When confirms
+//!   time out, the destinations of all unconfirmed messages are therefore *in doubt*. While any
+//!   destination is in doubt, others may have lost their majority too, so each must confirm a
+//!   message on a separate channel before it may use the shared one.
 //!
 //! A publish probe settles these questions. It also [creates](super::create) a missing destination,
 //! if that is configured. [`Gates`] records which exchanges and destinations may get messages.
@@ -31,8 +34,8 @@ use crate::config::CreateExchanges;
 use crate::routing::Destination;
 use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
-/// The suspect messages are forgotten if none is added or probed for this long. It exceeds both the relay's longest retry
-/// backoff and the longest probe.
+/// The suspect messages are forgotten if none is added or probed for this long. It exceeds both the
+/// relay's longest retry backoff and the longest probe.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The health of a sink's exchanges and destinations.
@@ -46,28 +49,31 @@ pub(super) struct Destinations {
     suspects_changed_at: Option<Instant>,
     /// The gates of the exchanges that reject messages, or are suspected of it.
     exchange_gates: Gates,
-    /// The exchanges that have passed a probe. While any exchange is failing or suspected, every other must pass one first,
-    /// because it might close the shared channel too.
+    /// The exchanges that have passed a probe. While any exchange is failing or suspected, every
+    /// other must pass one first, because it might close the shared channel too.
     verified_exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
     /// The gates of the destinations that are in doubt.
     in_doubt: Gates,
     /// Limits the rate of messages to destinations that have answered with a nack.
     nacks: NackThrottle,
-    /// The destinations that are known to exist. It is `None` unless the sink is configured to create missing ones.
+    /// The destinations that are known to exist. It is `None` unless the sink is configured to
+    /// create missing ones.
     created: Option<DeclaredDestinations>,
-    /// The destinations that have answered a probe while another was in doubt, and may use the shared channel.
+    /// The destinations that have answered a probe while another was in doubt, and may use the
+    /// shared channel.
     responsive_destinations: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
 impl Destinations {
-    /// Creates a tracker without any known problem. With `create`, each new destination gets a probe, which creates it.
+    /// Creates a tracker without any known problem. With `create`, each new destination gets a
+    /// probe, which creates it.
     pub(super) fn new(sink: &str, create: Option<CreateExchanges>) -> Self {
         let created = create.map(DeclaredDestinations::new);
         Self { sink: sink.to_owned(), created, ..Self::default() }
     }
 
-    /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or return it to the relay.
-    /// `may_probe` is false while another probe is running.
+    /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or
+    /// return it to the relay. `may_probe` is false while another probe is running.
     pub(super) fn decide(
         &self,
         id: DeliveryId,
@@ -82,7 +88,8 @@ impl Destinations {
             }
             PublishDecision::Publish if self.needs_probe(envelope) => probe_or_wait(may_probe),
             PublishDecision::Publish if self.in_doubt.are_all_open() => PublishDecision::Publish,
-            // The exchange is healthy, but some destination is in doubt. This one needs a probe unless it has answered one.
+            // The exchange is healthy, but some destination is in doubt. This one needs a probe
+            // unless it has answered one.
             PublishDecision::Publish => {
                 let name = destination_name(envelope);
                 match self.in_doubt.decide(&name, may_probe, now) {
@@ -96,12 +103,14 @@ impl Destinations {
         }
     }
 
-    /// Whether the message's destination may have to be created, or its exchange has to be verified.
+    /// Whether the message's destination may have to be created, or its exchange has to be
+    /// verified.
     fn needs_probe(&self, envelope: &Envelope) -> bool {
         let may_be_missing =
             self.created.as_ref().is_some_and(|created| !created.contains(envelope));
-        // `verified_exchanges` holds at most `MAX_TRACKED_NAMES`, to bound its memory. Stop verifying once it is full,
-        // because a passed probe could not be recorded, and every message to a further exchange would become a probe.
+        // `verified_exchanges` holds at most `MAX_TRACKED_NAMES`, to bound its memory. Stop
+        // verifying once it is full, because a passed probe could not be recorded, and
+        // every message to a further exchange would become a probe.
         let must_verify_exchanges = !self.exchange_gates.are_all_open()
             && self.verified_exchanges.len() < MAX_TRACKED_NAMES;
         may_be_missing
@@ -115,8 +124,8 @@ impl Destinations {
         self.nacks.admit(envelope, now)
     }
 
-    /// Records that RabbitMQ has closed the shared channel. The `unconfirmed` messages become suspects if the reply code
-    /// `is_about_message`, and otherwise their exchanges do.
+    /// Records that RabbitMQ has closed the shared channel. The `unconfirmed` messages become
+    /// suspects if the reply code `is_about_message`, and otherwise their exchanges do.
     pub(super) fn on_channel_closed(
         &mut self,
         is_about_message: bool,
@@ -133,9 +142,10 @@ impl Destinations {
         }
     }
 
-    /// Forgets the suspect messages after `SUSPECT_TIMEOUT` without a change. By then the relay has stopped retrying them,
-    /// because it has parked them or its session has ended. No probe would ever remove these entries, since the events get
-    /// new delivery IDs if they are sent later.
+    /// Forgets the suspect messages after `SUSPECT_TIMEOUT` without a change. By then the relay has
+    /// stopped retrying them, because it has parked them or its session has ended. No probe
+    /// would ever remove these entries, since the events get new delivery IDs if they are sent
+    /// later.
     pub(super) fn expire_suspects(&mut self, now: Instant) {
         if self
             .suspects_changed_at
@@ -153,15 +163,17 @@ impl Destinations {
         self.nacks.clear();
     }
 
-    /// Puts a message's destination in doubt, because the message was unconfirmed when a confirm on its channel timed out.
+    /// Puts a message's destination in doubt, because the message was unconfirmed when a confirm on
+    /// its channel timed out.
     pub(super) fn on_confirm_timeout(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.responsive_destinations.remove(&name);
         self.in_doubt.suspect(&name);
     }
 
-    /// Records the outcome of a message on the shared channel, and returns the outcome to report to the relay. The two differ
-    /// if the message was unroutable, but the sink will declare its queue again.
+    /// Records the outcome of a message on the shared channel, and returns the outcome to report to
+    /// the relay. The two differ if the message was unroutable, but the sink will declare its
+    /// queue again.
     pub(super) fn on_confirmed(
         &mut self,
         envelope: &Envelope,
@@ -177,8 +189,9 @@ impl Destinations {
         // Any answer but a nack lifts the destination's rate limit.
         self.nacks.on_other_outcome(envelope);
 
-        // If the message was unroutable although a configured queue should have received it, `on_no_route` returns that
-        // queue's name, and forgets that the destination exists. The retry then becomes a probe, which declares it again.
+        // If the message was unroutable although a configured queue should have received it,
+        // `on_no_route` returns that queue's name, and forgets that the destination exists.
+        // The retry then becomes a probe, which declares it again.
         if code == Some(NO_ROUTE)
             && let Some(created) = &mut self.created
             && let Some(queue) = created.on_no_route(envelope)
@@ -208,7 +221,8 @@ impl Destinations {
                 return Outcome::Returned(failure);
             }
             PublishProbeResult::TimedOut(failure) => (Outcome::Returned(failure), true),
-            // The exchange works, but this message's own outcome can still be a failure, such as a nack.
+            // The exchange works, but this message's own outcome can still be a failure, such as a
+            // nack.
             PublishProbeResult::ExchangeAccepts(outcome) => (outcome, false),
         };
 
@@ -228,10 +242,12 @@ impl Destinations {
             self.suspects_changed_at = Some(now);
         }
 
-        // A timeout puts this destination in doubt. Other results matter only while some destination is in doubt.
+        // A timeout puts this destination in doubt. Other results matter only while some
+        // destination is in doubt.
         if has_timed_out || !self.in_doubt.are_all_open() {
             match &outcome {
-                // A nack does not remove the doubt, because a queue without a majority also nacks some messages after a while.
+                // A nack does not remove the doubt, because a queue without a majority also nacks
+                // some messages after a while.
                 Outcome::Returned(failure) => {
                     self.in_doubt.close(&destination_name(envelope), failure.clone(), now);
                 }
@@ -241,11 +257,13 @@ impl Destinations {
         outcome
     }
 
-    /// Removes the doubt about a destination, and remembers that it answers for as long as any other is in doubt.
+    /// Removes the doubt about a destination, and remembers that it answers for as long as any
+    /// other is in doubt.
     fn mark_responsive(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.in_doubt.open(&name);
-        // The set is obsolete once nothing is in doubt. A full set is cleared too, which only costs further probes.
+        // The set is obsolete once nothing is in doubt. A full set is cleared too, which only costs
+        // further probes.
         if self.in_doubt.are_all_open() || self.responsive_destinations.len() >= MAX_TRACKED_NAMES {
             self.responsive_destinations.clear();
         }
@@ -255,7 +273,8 @@ impl Destinations {
     }
 }
 
-/// Combines the exchange and the routing key into the name used in `in_doubt` and `responsive_destinations`.
+/// Combines the exchange and the routing key into the name used in `in_doubt` and
+/// `responsive_destinations`.
 fn destination_name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
     let exchange = Arc::clone(exchange);
@@ -276,7 +295,8 @@ mod tests {
     const MAY_PROBE: bool = true;
     const PROBE_RUNNING: bool = false;
 
-    /// Returns an envelope for the exchange `x`. The message ID is empty, because no decision depends on it.
+    /// Returns an envelope for the exchange `x`. The message ID is empty, because no decision
+    /// depends on it.
     fn envelope_to(routing_key: &str) -> Envelope {
         let exchange = Arc::from("x");
         let routing_key = Arc::from(routing_key);
@@ -293,7 +313,8 @@ mod tests {
         };
         assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), PublishDecision::Publish));
 
-        // A confirm times out. Every destination now needs a probe, even a new one. The 0 counts earlier failed probes.
+        // A confirm times out. Every destination now needs a probe, even a new one. The 0 counts
+        // earlier failed probes.
         destinations.on_confirm_timeout(&envelope_to("stuck"));
         destinations.on_confirm_timeout(&envelope_to("well"));
         for key in ["stuck", "well", "new"] {
@@ -360,7 +381,8 @@ mod tests {
             PublishProbeResult::ExchangeRejects(Failure::fixable("missing")),
             now,
         );
-        // The healthy exchange `x` now needs a probe too, and may use the shared channel once it has passed.
+        // The healthy exchange `x` now needs a probe too, and may use the shared channel once it
+        // has passed.
         assert!(matches!(
             destinations.decide(id, &envelope_to("k"), MAY_PROBE, now),
             PublishDecision::Probe(0)
@@ -379,7 +401,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_is_a_probe_until_its_exchange_is_known_to_exist() {
-        // Only `create: {}` matters, which turns on the creation of exchanges. The text has no file and needs no variables.
+        // Only `create: {}` matters, which turns on the creation of exchanges. The text has no file
+        // and needs no variables.
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
         let file = None;
         let mut config = Config::parse(text, file, /* env */ &|_| None).unwrap();
@@ -421,7 +444,8 @@ mod tests {
             destinations.decide(DeliveryId(id), &envelope_to("k"), MAY_PROBE, now)
         };
 
-        // The reply code blames message 1 or 2, but not 3, which was not in flight. Probing message 1 resolves only that one.
+        // The reply code blames message 1 or 2, but not 3, which was not in flight. Probing message
+        // 1 resolves only that one.
         let is_about_message = true;
         destinations.on_channel_closed(is_about_message, &[sent(1), sent(2)], now);
         assert!(matches!(decision(&destinations, 1), PublishDecision::Probe(0)));

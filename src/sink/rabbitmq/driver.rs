@@ -1,7 +1,8 @@
 //! Runs the RabbitMQ sink's background task, which owns the connection.
 //!
-//! The state machine [`PublishState`] makes all decisions. This task carries out its actions through the AMQP client lapin,
-//! and passes it the broker's responses as [`BrokerEvent`]s. The state is never locked across an `await`.
+//! The state machine [`PublishState`] makes all decisions. This task carries out its actions
+//! through the AMQP client lapin, and passes it the broker's responses as [`BrokerEvent`]s. The
+//! state is never locked across an `await`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ pub(super) struct StateHandle {
 }
 
 impl StateHandle {
-    /// Runs `change` on the locked state with the current time. The resulting reports are put into the mailbox under the same
-    /// lock, which keeps them in order.
+    /// Runs `change` on the locked state with the current time. The resulting reports are put into
+    /// the mailbox under the same lock, which keeps them in order.
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
@@ -76,7 +77,8 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Runs until the sink is stopped. `link` is the initial connection and its channel, or `None` if connecting has failed.
+    /// Runs until the sink is stopped. `link` is the initial connection and its channel, or `None`
+    /// if connecting has failed.
     pub(super) async fn run(mut self, link: Option<Link>) {
         let handle = Arc::clone(&self.handle);
         handle.mailbox.set_connected(link.is_some());
@@ -121,13 +123,15 @@ impl Driver {
                         events.push(event);
                     }
                     (Action::Exit, _) => break 'running,
-                    // The remaining actions need a channel, and the state requests them only while there is one.
+                    // The remaining actions need a channel, and the state requests them only while
+                    // there is one.
                     (_, None) => {}
                 }
             }
 
-            // Pass any new events to the state machine before waiting. Without a channel there is nothing to wait on, so
-            // go back for the next action, which reconnects or exits.
+            // Pass any new events to the state machine before waiting. Without a channel there is
+            // nothing to wait on, so go back for the next action, which reconnects or
+            // exits.
             if !events.is_empty() {
                 continue;
             }
@@ -148,7 +152,8 @@ impl Driver {
         }
     }
 
-    /// Connects after `delay`, and stores the new channel in `channel`. Returns the event that reports the result to the state.
+    /// Connects after `delay`, and stores the new channel in `channel`. Returns the event that
+    /// reports the result to the state.
     async fn connect(
         &mut self,
         delay: Duration,
@@ -159,7 +164,8 @@ impl Driver {
         let connected = match timeout(SLOW_RECONNECT_THRESHOLD, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                // This makes the state machine report the outage to the relay, while the same attempt continues.
+                // This makes the state machine report the outage to the relay, while the same
+                // attempt continues.
                 self.handle.update(|state, now| state.on_event(BrokerEvent::ConnectIsSlow, now));
                 connecting.await
             }

@@ -45,7 +45,8 @@ pub(super) struct AmqpErrorContext {
     pub(super) create: Option<CreateExchanges>,
 }
 
-/// Returns the reply code with which the broker closed a channel or the connection, or `None` for any other error.
+/// Returns the reply code with which the broker closed a channel or the connection, or `None` for
+/// any other error.
 pub(super) fn reply_code(error: &Error) -> Option<u16> {
     match error.kind() {
         ErrorKind::ProtocolError(error) => Some(error.get_id()),
@@ -53,18 +54,21 @@ pub(super) fn reply_code(error: &Error) -> Option<u16> {
     }
 }
 
-/// Whether the broker closed a channel because of a message's size or properties, as opposed to its exchange.
+/// Whether the broker closed a channel because of a message's size or properties, as opposed to its
+/// exchange.
 pub(super) fn is_about_message(error: &Error) -> bool {
     matches!(reply_code(error), Some(CONTENT_TOO_LARGE | PRECONDITION_FAILED))
 }
 
-/// Whether the broker has rejected a secret, or denied access to a virtual host, an exchange or a queue.
+/// Whether the broker has rejected a secret, or denied access to a virtual host, an exchange or a
+/// queue.
 pub(super) fn is_access_denied(failure: &Failure) -> bool {
     failure.class() == FailureClass::Fixable
         && matches!(failure_reply_code(failure), Some(ACCESS_REFUSED | NOT_ALLOWED))
 }
 
-/// Whether an operation was cut short by the network, a shutdown or an operator, as opposed to being refused.
+/// Whether an operation was cut short by the network, a shutdown or an operator, as opposed to
+/// being refused.
 pub(super) fn is_interruption(failure: &Failure) -> bool {
     failure.error_code() == Some("connection")
         || failure_reply_code(failure) == Some(CONNECTION_FORCED)
@@ -74,7 +78,8 @@ fn failure_reply_code(failure: &Failure) -> Option<u16> {
     failure.error_code()?.parse().ok()
 }
 
-/// Extends the fix for a missing permission, because `rabbitmqctl` cannot change the permissions that a token carries.
+/// Extends the fix for a missing permission, because `rabbitmqctl` cannot change the permissions
+/// that a token carries.
 pub(super) fn add_token_scope_fix(failure: &mut Failure) {
     if let Some(fix) = failure.known_fix()
         && fix.starts_with("`rabbitmqctl")
@@ -88,8 +93,9 @@ pub(super) fn add_token_scope_fix(failure: &mut Failure) {
 }
 
 impl AmqpErrorContext {
-    /// Returns the `rabbitmqadmin` v2 command that declares an object of this `kind`, with `fields` as the names and values of
-    /// its options. Without a `management` URL, it assumes the default port on the same host.
+    /// Returns the `rabbitmqadmin` v2 command that declares an object of this `kind`, with `fields`
+    /// as the names and values of its options. Without a `management` URL, it assumes the
+    /// default port on the same host.
     fn declare_command(&self, kind: &str, fields: &[(&str, &str)]) -> String {
         let Self { server, vhost, management, .. } = self;
         let host = server.rsplit_once(':').map_or(&**server, |(host, _)| host);
@@ -123,13 +129,15 @@ impl AmqpErrorContext {
         shell::command(words)
     }
 
-    /// Returns the commands that make a queue receive the messages with this exchange and routing key.
+    /// Returns the commands that make a queue receive the messages with this exchange and routing
+    /// key.
     fn bind_queue_commands(&self, exchange: &str, routing_key: &str) -> String {
         if exchange.is_empty() {
             return self.declare_command("queue", &[("name", routing_key)]);
         }
 
-        // Prefer the configured queue that matches the routing key, and otherwise take the first configured one.
+        // Prefer the configured queue that matches the routing key, and otherwise take the first
+        // configured one.
         let configured_queue = self.create.as_ref().and_then(|create| {
             let first = || create.queues_of(exchange).next().map(|(name, _)| name);
             create.queue_for(exchange, routing_key).or_else(first)
@@ -149,7 +157,8 @@ impl AmqpErrorContext {
         }
     }
 
-    /// Returns the command that sets the user's three permissions, each of which is a regular expression for names.
+    /// Returns the command that sets the user's three permissions, each of which is a regular
+    /// expression for names.
     pub(super) fn set_permissions_command(
         &self,
         configure: &str,
@@ -170,7 +179,8 @@ impl AmqpErrorContext {
         ])
     }
 
-    /// Describes a failed login. `has_greeted` is whether the server had begun the AMQP handshake with `connection.start`.
+    /// Describes a failed login. `has_greeted` is whether the server had begun the AMQP handshake
+    /// with `connection.start`.
     pub(super) fn login_failure(&self, error: &Error, has_greeted: bool) -> Failure {
         let Self { server, vhost, username, .. } = self;
         match reply_code(error) {
@@ -216,8 +226,8 @@ impl AmqpErrorContext {
         }
     }
 
-    /// Describes a login that the server has cut off after its greeting, if a long password explains
-    /// that. RabbitMQ gives no reason for rejecting a frame at that stage.
+    /// Describes a login that the server has cut off after its greeting, if a long password
+    /// explains that. RabbitMQ gives no reason for rejecting a frame at that stage.
     pub(super) fn long_password_failure(
         &self,
         error: &Error,
@@ -246,8 +256,8 @@ impl AmqpErrorContext {
         self.classify_disconnect(error, "closed the connection")
     }
 
-    /// Classifies an error that has ended a connection. `what_happened` completes the sentence "RabbitMQ at … ", unless the
-    /// error has a more specific message.
+    /// Classifies an error that has ended a connection. `what_happened` completes the sentence
+    /// "RabbitMQ at … ", unless the error has a more specific message.
     fn classify_disconnect(&self, error: &Error, what_happened: &str) -> Failure {
         let message = format!("RabbitMQ at `{}` {what_happened}", self.server);
         if let ErrorKind::IOError(error) = error.kind()
@@ -269,7 +279,8 @@ impl AmqpErrorContext {
         }
     }
 
-    /// Describes a poison message, with a body of `size` bytes, that has made the broker close its channel.
+    /// Describes a poison message, with a body of `size` bytes, that has made the broker close its
+    /// channel.
     pub(super) fn rejected_message_failure(
         &self,
         envelope: &Envelope,
@@ -282,8 +293,8 @@ impl AmqpErrorContext {
         failure_with_reply_code(FailureClass::Poison, message, error)
     }
 
-    /// Describes a failed check of, or publish to, an exchange. With a `routing_key`, the fix for a missing exchange also binds a
-    /// queue for that key.
+    /// Describes a failed check of, or publish to, an exchange. With a `routing_key`, the fix for a
+    /// missing exchange also binds a queue for that key.
     pub(super) fn exchange_failure(
         &self,
         exchange: &str,
@@ -324,8 +335,9 @@ impl AmqpErrorContext {
         }
     }
 
-    /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text distinguishes the three causes:
-    /// the exchange is internal, a topic permission forbids the routing key, or the user may not write to the exchange.
+    /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text
+    /// distinguishes the three causes: the exchange is internal, a topic permission forbids the
+    /// routing key, or the user may not write to the exchange.
     fn access_refused_fix(&self, exchange: &str, reply: &str) -> String {
         if reply.contains("cannot publish to internal exchange") {
             return "route the events to an exchange that is not internal".to_owned();
@@ -333,12 +345,14 @@ impl AmqpErrorContext {
         if reply.contains("access to topic") {
             let verb = "set_topic_permissions";
             let user = &self.username;
-            // The last two arguments are the patterns of the routing keys that the user may write and read.
+            // The last two arguments are the patterns of the routing keys that the user may write
+            // and read.
             let words = ["rabbitmqctl", verb, "-p", &self.vhost, user, exchange, ".*", ""];
             return format!("`{}` (this allows every routing key)", shell::command(words));
         }
 
-        // Publishing needs only the write permission, so the patterns for configure and read are empty, and allow nothing.
+        // Publishing needs only the write permission, so the patterns for configure and read are
+        // empty, and allow nothing.
         format!(
             "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
              more exchanges, append `|^OTHER$` to the pattern)",
@@ -346,7 +360,8 @@ impl AmqpErrorContext {
         )
     }
 
-    /// Describes a message whose publisher confirm has timed out, so that the broker may or may not have it.
+    /// Describes a message whose publisher confirm has timed out, so that the broker may or may not
+    /// have it.
     pub(super) fn confirm_timeout_failure(&self, envelope: &Envelope) -> Failure {
         let message =
             format!("RabbitMQ is not confirming messages to {}", describe_destination(envelope));
@@ -356,7 +371,8 @@ impl AmqpErrorContext {
         Failure::transient(message).unacknowledged().fix(fix)
     }
 
-    /// Describes a message that the broker has sent back with `basic.return`, usually because no queue is bound for it.
+    /// Describes a message that the broker has sent back with `basic.return`, usually because no
+    /// queue is bound for it.
     pub(super) fn returned_message_failure(
         &self,
         envelope: &Envelope,
@@ -384,10 +400,11 @@ pub(super) fn missing_queue_failure(envelope: &Envelope, queue: &str) -> Failure
     .code(NO_ROUTE)
 }
 
-/// Returns the outcome of a confirmed message. `returned` is set if the broker has sent the message back. That overrides
-/// `is_ack`, because RabbitMQ also acks a returned message.
+/// Returns the outcome of a confirmed message. `returned` is set if the broker has sent the message
+/// back. That overrides `is_ack`, because RabbitMQ also acks a returned message.
 ///
-/// `Outcome::Returned` is wider than AMQP's return: it hands the event back to the relay for a retry, after a nack too.
+/// `Outcome::Returned` is wider than AMQP's return: it hands the event back to the relay for a
+/// retry, after a nack too.
 pub(super) fn confirm_outcome(
     envelope: &Envelope,
     returned: Option<Failure>,
@@ -408,7 +425,8 @@ pub(super) fn nack_failure(envelope: &Envelope) -> Failure {
         .fix("check whether a bound queue is full (`x-max-length` with `reject-publish`) or has failed")
 }
 
-/// A permission pattern that matches only this exchange. Permissions call the default exchange `amq.default`.
+/// A permission pattern that matches only this exchange. Permissions call the default exchange
+/// `amq.default`.
 fn exact_pattern(exchange: &str) -> String {
     format!("^{}$", regex::escape(if exchange.is_empty() { "amq.default" } else { exchange }))
 }
@@ -422,8 +440,8 @@ fn describe_destination(envelope: &Envelope) -> String {
     }
 }
 
-/// Builds a failure with the broker's reply code, and its reply text as the cause. An error without a reply gets the code
-/// `connection`, and is itself the cause.
+/// Builds a failure with the broker's reply code, and its reply text as the cause. An error without
+/// a reply gets the code `connection`, and is itself the cause.
 pub(super) fn failure_with_reply_code(
     class: FailureClass,
     message: String,
@@ -482,7 +500,8 @@ mod tests {
                 routing_key,
                 &broker_error(ACCESS_REFUSED),
             ));
-            // Word 6 is the pattern of the write permission, between the empty ones for configure and read.
+            // Word 6 is the pattern of the write permission, between the empty ones for configure
+            // and read.
             let pattern = &calls[0][6];
             assert_eq!(
                 calls,
@@ -500,7 +519,8 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
-            // The same name serves as the virtual host, user, exchange, queue and routing key, to test the quoting of each.
+            // The same name serves as the virtual host, user, exchange, queue and routing key, to
+            // test the quoting of each.
             let context = context_named(name);
             let [vhost, named, source, destination, key] =
                 ["--vhost", "--name", "--source", "--destination", "--routing-key"]
@@ -527,7 +547,8 @@ mod tests {
                 message_id: Bytes::new(),
             };
             let unroutable = basic::Return { reply_code: UNROUTABLE, ..Default::default() };
-            // The exchange of an unroutable message exists, so the fix declares only the queue and the binding.
+            // The exchange of an unroutable message exists, so the fix declares only the queue and
+            // the binding.
             assert_eq!(
                 run_fix_commands(&context.returned_message_failure(&envelope, &unroutable)),
                 declared[1..]
@@ -560,7 +581,8 @@ mod tests {
         ] {
             let context =
                 AmqpErrorContext { management: Some(url.to_owned()), ..context_named("/") };
-            // For the default exchange (""), the only command declares the queue that the routing key names.
+            // For the default exchange (""), the only command declares the queue that the routing
+            // key names.
             assert_eq!(
                 context.bind_queue_commands("", "q"),
                 format!("rabbitmqadmin {options} --vhost=/ declare queue --name=q")

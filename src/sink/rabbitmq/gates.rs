@@ -28,8 +28,8 @@ use crate::primitives::failure::Failure;
 const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 
-/// The most names that each of the sink's per-destination collections holds, because routes can produce any number of
-/// names. Forgetting a name is safe, since its state is discovered again.
+/// The most names that each of the sink's per-destination collections holds, because routes can
+/// produce any number of names. Forgetting a name is safe, since its state is discovered again.
 pub(super) const MAX_TRACKED_NAMES: usize = 4096;
 
 /// The gates of a set of exchanges or destinations.
@@ -43,13 +43,15 @@ pub(super) struct Gates {
 enum RestrictedGate {
     /// The last probe has failed.
     Closed {
-        /// Why the probe failed. Until the next probe, messages go back to the relay with this failure.
+        /// Why the probe failed. Until the next probe, messages go back to the relay with this
+        /// failure.
         failure: Failure,
         /// How many more probes have failed after the one that closed the gate.
         failed_retries: u32,
         next_probe_at: Instant,
     },
-    /// The shared channel has failed, and this exchange or destination is among those that may have caused that.
+    /// The shared channel has failed, and this exchange or destination is among those that may have
+    /// caused that.
     Suspected,
 }
 
@@ -58,8 +60,8 @@ enum RestrictedGate {
 pub(super) enum PublishDecision {
     /// Publish the message on the shared channel.
     Publish,
-    /// Publish the message as a probe. The value counts the earlier probes that have failed, and lengthens this probe's
-    /// timeout, so that a slow queue eventually passes.
+    /// Publish the message as a probe. The value counts the earlier probes that have failed, and
+    /// lengthens this probe's timeout, so that a slow queue eventually passes.
     Probe(u32),
     /// Keep the message until the running probe has ended.
     WaitForProbe,
@@ -72,7 +74,8 @@ impl Gates {
         self.restricted.is_empty()
     }
 
-    /// Decides what to do with a message for `name`. `may_probe` is false while another probe is running.
+    /// Decides what to do with a message for `name`. `may_probe` is false while another probe is
+    /// running.
     pub(super) fn decide(&self, name: &str, may_probe: bool, now: Instant) -> PublishDecision {
         match self.restricted.get(name) {
             None => PublishDecision::Publish,
@@ -110,7 +113,8 @@ impl Gates {
         self.restricted.entry(Arc::clone(name)).or_insert(RestrictedGate::Suspected);
     }
 
-    /// Opens all gates if the map is full, to bound its memory. A name that still fails gets its gate restricted again.
+    /// Opens all gates if the map is full, to bound its memory. A name that still fails gets its
+    /// gate restricted again.
     fn clear_if_full(&mut self) {
         if self.restricted.len() >= MAX_TRACKED_NAMES {
             self.restricted.clear();
@@ -132,7 +136,8 @@ impl Gates {
     }
 }
 
-/// Returns the decision for a message that needs a probe, when no probe of its destination has failed yet.
+/// Returns the decision for a message that needs a probe, when no probe of its destination has
+/// failed yet.
 pub(super) fn probe_or_wait(may_probe: bool) -> PublishDecision {
     if may_probe { PublishDecision::Probe(0) } else { PublishDecision::WaitForProbe }
 }

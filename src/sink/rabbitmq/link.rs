@@ -1,8 +1,10 @@
-//! Wraps one connection of the RabbitMQ sink, and opens its channels. Every request to the broker here has a timeout.
+//! Wraps one connection of the RabbitMQ sink, and opens its channels. Every request to the broker
+//! here has a timeout.
 //!
-//! The AMQP client, lapin, has a bug: once the server has closed a channel, lapin fails everything on a later channel of the
-//! same number with the old error (`Frames::poison_channel`). No channel number is therefore used twice, and the sink
-//! reconnects when a connection has nearly used them up.
+//! The AMQP client, lapin, has a bug: once the server has closed a channel, lapin fails everything
+//! on a later channel of the same number with the old error (`Frames::poison_channel`). No channel
+//! number is therefore used twice, and the sink reconnects when a connection has nearly used them
+//! up.
 
 use std::net::Shutdown;
 use std::pin::Pin;
@@ -29,7 +31,8 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the server to confirm `connection.close`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection is replaced once fewer channel numbers than this remain. The rest serve the operations in progress.
+/// A connection is replaced once fewer channel numbers than this remain. The rest serve the
+/// operations in progress.
 const RESERVED_CHANNELS: u32 = 8;
 
 /// The AMQP reply code for a normal close.
@@ -38,7 +41,8 @@ const REPLY_SUCCESS: u16 = 200;
 /// A connection, and the channel on it that all destinations share for publishing events.
 pub(super) struct Link {
     pub(super) broker: Arc<BrokerConnection>,
-    /// The channel is in an `Arc` because cloning lapin's `Channel` would update fifteen reference counts for every message.
+    /// The channel is in an `Arc` because cloning lapin's `Channel` would update fifteen reference
+    /// counts for every message.
     pub(super) channel: Arc<Channel>,
     /// lapin's notifications about the connection, such as errors and `connection.blocked`.
     pub(super) events: Pin<Box<dyn Stream<Item = Event> + Send>>,
@@ -61,8 +65,9 @@ pub(super) struct BrokerConnection {
     pub(super) _socket_guard: SocketGuard,
 }
 
-/// Shuts the socket down when it is dropped, which also ends lapin's thread. Nothing else can end a connection that the
-/// server has blocked or does not answer, because lapin's `close` waits for the server.
+/// Shuts the socket down when it is dropped, which also ends lapin's thread. Nothing else can end a
+/// connection that the server has blocked or does not answer, because lapin's `close` waits for the
+/// server.
 #[derive(Debug)]
 pub(super) struct SocketGuard(pub(super) Socket);
 
@@ -94,7 +99,8 @@ impl Link {
         self.broker.is_connected() && self.channel.status().connected()
     }
 
-    /// Tries briefly to close the connection gracefully. The socket is shut down in any case when the connection is dropped.
+    /// Tries briefly to close the connection gracefully. The socket is shut down in any case when
+    /// the connection is dropped.
     pub(super) async fn close(self) {
         close_gracefully(&self.broker.connection).await;
     }
@@ -108,8 +114,8 @@ pub(super) async fn close_gracefully(connection: &Connection) {
     }
 }
 
-/// A failure, preceded by the name of the exchange or queue that it concerns. The name is `None` if the failure concerns
-/// the whole connection.
+/// A failure, preceded by the name of the exchange or queue that it concerns. The name is `None` if
+/// the failure concerns the whole connection.
 pub(super) type FailureAtDestination = (Option<String>, Failure);
 
 impl BrokerConnection {
@@ -118,8 +124,8 @@ impl BrokerConnection {
         self.connection.status().connected()
     }
 
-    /// Takes the messages that the broker has returned on `channel` since the last call. Each pair has the message's
-    /// destination and ID, and the reason for its return.
+    /// Takes the messages that the broker has returned on `channel` since the last call. Each pair
+    /// has the message's destination and ID, and the reason for its return.
     pub(super) fn take_returns(
         &self,
         channel: &Channel,
@@ -145,7 +151,8 @@ impl BrokerConnection {
         .await
     }
 
-    /// Verifies that these exchanges exist, without creating any. It skips those that a publisher may not look up.
+    /// Verifies that these exchanges exist, without creating any. It skips those that a publisher
+    /// may not look up.
     ///
     /// # Errors
     ///
@@ -158,14 +165,16 @@ impl BrokerConnection {
             self.tap.greeting().is_some_and(Greeting::passive_declare_needs_configure);
         let mut channel = self.open_plain_channel().await.map_err(|failure| (None, failure))?;
         for exchange in exchanges {
-            // A name that is too long for AMQP cannot be checked. Its events are rejected when they are sent.
+            // A name that is too long for AMQP cannot be checked. Its events are rejected when they
+            // are sent.
             let Ok(name) = ShortString::try_new(exchange) else { continue };
             // The default exchange may not be declared.
             if name.is_empty() {
                 continue;
             }
 
-            // A passive declaration only checks for existence, and the broker ignores its kind and arguments.
+            // A passive declaration only checks for existence, and the broker ignores its kind and
+            // arguments.
             let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
             let kind = ExchangeKind::Direct;
             let arguments = FieldTable::default();
@@ -179,7 +188,8 @@ impl BrokerConnection {
                     continue;
                 }
 
-                // A routing key would add a queue binding to the suggested fix. This check involves no message, so it has none.
+                // A routing key would add a queue binding to the suggested fix. This check involves
+                // no message, so it has none.
                 let routing_key = None;
                 let failure = self.error_context.exchange_failure(exchange, routing_key, &error);
                 return Err((Some(exchange.clone()), failure));
@@ -203,7 +213,8 @@ impl BrokerConnection {
         self.connection.create_channel().await
     }
 
-    /// Returns how many channels can be opened before a number repeats. lapin assigns the numbers in order, starting at 1.
+    /// Returns how many channels can be opened before a number repeats. lapin assigns the numbers
+    /// in order, starting at 1.
     fn channel_max(&self) -> u32 {
         u32::from(self.connection.configuration().channel_max())
     }

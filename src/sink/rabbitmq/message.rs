@@ -10,9 +10,10 @@
 //!
 //! Everything comes from the row or its commit, so a redelivered message equals the original.
 //!
-//! The broker's limits are checked here, because RabbitMQ answers a violation by closing the channel or the connection,
-//! which fails every message in flight. In AMQP 0-9-1, a *short string* has at most 255 bytes, and the *content header*,
-//! which holds all properties, must fit into one frame. RabbitMQ's `max_message_size` limits the body.
+//! The broker's limits are checked here, because RabbitMQ answers a violation by closing the
+//! channel or the connection, which fails every message in flight. In AMQP 0-9-1, a *short string*
+//! has at most 255 bytes, and the *content header*, which holds all properties, must fit into one
+//! frame. RabbitMQ's `max_message_size` limits the body.
 
 use std::str;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ const APP_ID: &str = "pgoutbox";
 /// The delivery mode with which a message in a durable queue survives a restart of the broker.
 const PERSISTENT: u8 = 2;
 
-/// The header that is set to `true` for a NULL payload. AMQP has no null body, so such a message has an empty one.
+/// The header that is set to `true` for a NULL payload. AMQP has no null body, so such a message
+/// has an empty one.
 const NULL_PAYLOAD_HEADER: &str = "pgoutbox-null";
 
 /// The limit of a short string, which is the type of names, routing keys and most properties.
@@ -45,7 +47,8 @@ const LONG_PREFIX_BYTES: usize = 4;
 const TYPE_TAG_BYTES: usize = 1;
 const BOOLEAN_BYTES: usize = 1;
 
-/// The size of a content header's frame without its strings and its table of headers. The three terms are:
+/// The size of a content header's frame without its strings and its table of headers. The three
+/// terms are:
 ///
 /// - the frame's type, channel, size and end marker;
 /// - the class, weight, body size and property flags;
@@ -85,8 +88,9 @@ pub(super) struct MessageLimits {
 }
 
 impl MessageLimits {
-    /// Determines a connection's limits. The configured `max_message_size` overrides the default for the server's version.
-    /// `greeting` holds the product and version that the server has announced, if they are known.
+    /// Determines a connection's limits. The configured `max_message_size` overrides the default
+    /// for the server's version. `greeting` holds the product and version that the server has
+    /// announced, if they are known.
     pub(super) fn new(
         frame_bytes: u32,
         greeting: Option<&Greeting>,
@@ -117,7 +121,8 @@ impl MessageLimits {
     }
 }
 
-/// Returns RabbitMQ's default `max_message_size`: 128 MiB up to 3.x, and 16 MiB from 4.0 or for an unknown server.
+/// Returns RabbitMQ's default `max_message_size`: 128 MiB up to 3.x, and 16 MiB from 4.0 or for an
+/// unknown server.
 fn default_max_body_bytes(greeting: Option<&Greeting>) -> usize {
     let major = greeting
         .filter(|greeting| greeting.product == "RabbitMQ")
@@ -128,7 +133,8 @@ fn default_max_body_bytes(greeting: Option<&Greeting>) -> usize {
     }
 }
 
-/// Why an event can never be published. The strings name the offending part, such as "its routing key".
+/// Why an event can never be published. The strings name the offending part, such as "its routing
+/// key".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidAmqpMessage {
     #[error("{what} has {size} bytes, but AMQP allows at most {MAX_SHORT_STRING_BYTES}")]
@@ -212,7 +218,8 @@ fn to_short_string(what: &'static str, text: &[u8]) -> Result<ShortString, Inval
     Ok(ShortString::from(text))
 }
 
-/// Checks that `text` fits into a short string, and has no zero byte. `what` names the text in the error.
+/// Checks that `text` fits into a short string, and has no zero byte. `what` names the text in the
+/// error.
 fn check_short_string(what: &'static str, text: &[u8]) -> Result<(), InvalidAmqpMessage> {
     match text.len() {
         size if size > MAX_SHORT_STRING_BYTES => Err(InvalidAmqpMessage::LongText { what, size }),
@@ -221,7 +228,8 @@ fn check_short_string(what: &'static str, text: &[u8]) -> Result<(), InvalidAmqp
     }
 }
 
-/// Returns the event's headers as an AMQP table, and its encoded size. The size is 0 for an empty table, which is not sent.
+/// Returns the event's headers as an AMQP table, and its encoded size. The size is 0 for an empty
+/// table, which is not sent.
 fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpMessage> {
     let mut table = FieldTable::default();
     let mut size = 0;
@@ -246,7 +254,8 @@ fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpM
     Ok((table, table_size))
 }
 
-/// Encodes a header's value. UTF-8 becomes a long string, which clients display as text, and anything else a byte array.
+/// Encodes a header's value. UTF-8 becomes a long string, which clients display as text, and
+/// anything else a byte array.
 fn header_value(value: Option<&Bytes>) -> AMQPValue {
     match value {
         None => AMQPValue::Void,
@@ -267,7 +276,8 @@ mod tests {
 
     #[test]
     fn the_body_limit_is_the_configured_one_or_else_the_default_of_the_server_version() {
-        // This returns the limit on the body in MiB, given the server's greeting and the setting `max_message_size`, if any.
+        // This returns the limit on the body in MiB, given the server's greeting and the setting
+        // `max_message_size`, if any.
         let limit_mib = |greeting: Option<&Greeting>, configured| {
             // The frame size is RabbitMQ's default, and does not affect the limit on the body.
             MessageLimits::new(131_072, greeting, configured).max_body_bytes / MIB

@@ -1,8 +1,9 @@
 //! Throttles publishing to RabbitMQ destinations that answer with a nack.
 //!
-//! If an exchange routes a message to several queues and one of them is full, the broker nacks the message although the
-//! other queues have stored it. Each retry then adds a duplicate to those queues. After a nack, the sink therefore
-//! publishes only one of the destination's events per backoff interval, and hands the others back to the relay to retry.
+//! If an exchange routes a message to several queues and one of them is full, the broker nacks the
+//! message although the other queues have stored it. Each retry then adds a duplicate to those
+//! queues. After a nack, the sink therefore publishes only one of the destination's events per
+//! backoff interval, and hands the others back to the relay to retry.
 //!
 //! This module does no I/O and reads no clock.
 
@@ -16,8 +17,9 @@ use super::gates::MAX_TRACKED_NAMES;
 use super::message::Envelope;
 use crate::primitives::backoff::BackoffPolicy;
 
-/// The backoff between two messages to a throttled destination. It does not exceed the backoff with which the relay
-/// retries an event, so the throttle adds no delay once the destination has recovered.
+/// The backoff between two messages to a throttled destination. It does not exceed the backoff with
+/// which the relay retries an event, so the throttle adds no delay once the destination has
+/// recovered.
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 
@@ -36,8 +38,8 @@ struct Throttle {
 }
 
 impl NackThrottle {
-    /// Returns whether the message may be published now. If its destination is throttled, returning `true` starts the next
-    /// backoff interval.
+    /// Returns whether the message may be published now. If its destination is throttled, returning
+    /// `true` starts the next backoff interval.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         if self.throttled.is_empty() {
             return true;
@@ -55,7 +57,8 @@ impl NackThrottle {
 
     /// Starts to throttle the message's destination, unless it is throttled already.
     pub(super) fn on_nack(&mut self, envelope: &Envelope, now: Instant) {
-        // Routes can produce any number of destinations, so the map is bounded. The next nack restores a lost entry.
+        // Routes can produce any number of destinations, so the map is bounded. The next nack
+        // restores a lost entry.
         if self.throttled.len() >= MAX_TRACKED_NAMES {
             self.throttled.clear();
         }
@@ -63,7 +66,8 @@ impl NackThrottle {
         self.throttled.entry(destination_key(envelope)).or_insert(throttle);
     }
 
-    /// Stops throttling the message's destination, because it has answered with something other than a nack.
+    /// Stops throttling the message's destination, because it has answered with something other
+    /// than a nack.
     pub(super) fn on_other_outcome(&mut self, envelope: &Envelope) {
         if !self.throttled.is_empty() {
             self.throttled.remove(&destination_key(envelope));
@@ -95,8 +99,9 @@ mod tests {
         let start = Instant::now();
         nacks.on_nack(&envelope_to("full"), start);
 
-        // Offer a message every millisecond for 10 s. Four pass while the backoff doubles, at 50, 150, 350 and 750 ms. From 1,550 ms on,
-        // one passes per second, which makes nine more.
+        // Offer a message every millisecond for 10 s. Four pass while the backoff doubles, at 50,
+        // 150, 350 and 750 ms. From 1,550 ms on, one passes per second, which makes nine
+        // more.
         let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
         assert_eq!(times.filter(|now| nacks.admit(&envelope_to("full"), *now)).count(), 13);
         assert!(nacks.admit(&envelope_to("other"), start));

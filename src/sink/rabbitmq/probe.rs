@@ -16,14 +16,15 @@ use super::protocol::BrokerEvent;
 use crate::primitives::failure::Failure;
 use crate::sink::Outcome;
 
-/// The timeout of a probe doubles with each failed probe of its destination, but at most this many times.
+/// The timeout of a probe doubles with each failed probe of its destination, but at most this many
+/// times.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 3;
 
 /// The result of a probe.
 #[derive(Debug)]
 pub(super) enum PublishProbeResult {
-    /// The exchange accepts messages in general. The value is the outcome of this one, which can still be a failure, such as
-    /// a nack.
+    /// The exchange accepts messages in general. The value is the outcome of this one, which can
+    /// still be a failure, such as a nack.
     ExchangeAccepts(Outcome),
     /// The exchange exists, but no publisher confirm arrived in time.
     TimedOut(Failure),
@@ -33,8 +34,9 @@ pub(super) enum PublishProbeResult {
     CreationFailed(Failure),
 }
 
-/// Probes the destination of `message`, which has failed `failed_probes` times before. Returns `Probed` with the result, or
-/// `ConnectionLost` if the fault lies with the connection, so that the destination is not blamed.
+/// Probes the destination of `message`, which has failed `failed_probes` times before. Returns
+/// `Probed` with the result, or `ConnectionLost` if the fault lies with the connection, so that the
+/// destination is not blamed.
 pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
     message: AmqpMessage,
@@ -72,8 +74,9 @@ pub(super) async fn probe(
     BrokerEvent::Probed(result)
 }
 
-/// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to create exchanges and
-/// queues, the missing ones are created first. `failed_probes` counts the earlier failures of this destination.
+/// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to
+/// create exchanges and queues, the missing ones are created first. `failed_probes` counts the
+/// earlier failures of this destination.
 async fn publish_on_new_channel(
     broker: &BrokerConnection,
     message: AmqpMessage,
@@ -102,12 +105,13 @@ async fn publish_on_new_channel(
         Ok(error::confirm_outcome(&envelope, returned, is_ack))
     };
 
-    // The timeout grows with each failure, so that a queue that is merely slow eventually gets enough time.
+    // The timeout grows with each failure, so that a queue that is merely slow eventually gets
+    // enough time.
     let confirm_timeout = RESPONSE_TIMEOUT * (1 << failed_probes.min(MAX_TIMEOUT_DOUBLINGS));
     match timeout(confirm_timeout, published).await {
         Ok(Ok(outcome)) => PublishProbeResult::ExchangeAccepts(outcome),
-        // The broker has closed the channel because of a message's size or properties. No other message used the channel, so
-        // this one is at fault, and the exchange is not.
+        // The broker has closed the channel because of a message's size or properties. No other
+        // message used the channel, so this one is at fault, and the exchange is not.
         Ok(Err(error)) if error::is_about_message(&error) => PublishProbeResult::ExchangeAccepts(
             Outcome::Rejected(error_context.rejected_message_failure(&envelope, size, &error)),
         ),
@@ -116,7 +120,8 @@ async fn publish_on_new_channel(
             Some(&envelope.routing_key),
             &error,
         )),
-        // The timeout has expired. The exchange works, because the broker would have reported a missing or forbidden one by now.
+        // The timeout has expired. The exchange works, because the broker would have reported a
+        // missing or forbidden one by now.
         Err(_) => PublishProbeResult::TimedOut(error_context.confirm_timeout_failure(&envelope)),
     }
 }

@@ -1,4 +1,5 @@
-//! Defines the inputs and outputs of [`PublishState`](super::state::PublishState), the RabbitMQ sink's state machine.
+//! Defines the inputs and outputs of [`PublishState`](super::state::PublishState), the RabbitMQ
+//! sink's state machine.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use crate::primitives::failure::Failure;
 /// An input from the relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    /// Give up all events that have no outcome yet, so that the relay can park them. The sink accepts no new ones until the
-    /// broker has answered the messages that were already published, or their channel has been replaced.
+    /// Give up all events that have no outcome yet, so that the relay can park them. The sink
+    /// accepts no new ones until the broker has answered the messages that were already
+    /// published, or their channel has been replaced.
     Withdraw,
     /// Try each failing destination with its next message, without waiting for its backoff to end.
     RetryNow,
@@ -23,7 +25,8 @@ pub(super) enum Command {
 /// An input from the broker, or from one of the driver's timers.
 #[derive(Debug)]
 pub(super) enum BrokerEvent {
-    /// The broker could not route the message with this destination and ID (`basic.return`). The message's ack follows.
+    /// The broker could not route the message with this destination and ID (`basic.return`). The
+    /// message's ack follows.
     Returned(Envelope, Failure),
     /// The broker has acked or nacked the message that [`Action::Publish`] gave this `tag`.
     Confirmed {
@@ -40,8 +43,9 @@ pub(super) enum BrokerEvent {
     Tick(String),
     /// The broker has closed the shared channel.
     ChannelClosed {
-        /// One of the unconfirmed messages has caused the close, but the broker does not say which. This is true if the reply code
-        /// blames that message's size or properties, and false if it blames the exchange to which the message was sent.
+        /// One of the unconfirmed messages has caused the close, but the broker does not say
+        /// which. This is true if the reply code blames that message's size or properties,
+        /// and false if it blames the exchange to which the message was sent.
         is_about_message: bool,
     },
     /// The new shared channel that [`Action::OpenChannel`] requested is ready.
@@ -57,10 +61,11 @@ pub(super) enum BrokerEvent {
 /// An instruction from the state machine to the driver.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Publish the message on the shared channel, in the order of the actions. The number is the tag for its confirm.
+    /// Publish the message on the shared channel, in the order of the actions. The number is the
+    /// tag for its confirm.
     Publish(u64, AmqpMessage),
-    /// Publish the message as a probe. The number counts the destination's earlier failed probes, and lengthens the timeout
-    /// for the confirm, so that a slow queue eventually passes.
+    /// Publish the message as a probe. The number counts the destination's earlier failed probes,
+    /// and lengthens the timeout for the confirm, so that a slow queue eventually passes.
     Probe(AmqpMessage, u32),
     /// Cancel the running probe, if there is one, and replace the shared channel after this delay.
     OpenChannel(Duration),

@@ -22,7 +22,8 @@ use tokio_util::io::InspectReader;
 
 use super::tap;
 
-/// A plain or TLS connection to a broker. All bytes that are read from it are also passed to a callback.
+/// A plain or TLS connection to a broker. All bytes that are read from it are also passed to a
+/// callback.
 pub(super) type BrokerStream =
     Compat<InspectReader<Either<TcpStream, TlsStream<TcpStream>>, tap::OnRead>>;
 
@@ -31,7 +32,8 @@ pub(super) type BrokerRuntime = Runtime<RuntimeParts<Tokio, TimerOnlyReactor>>;
 
 /// Wraps the current tokio runtime for lapin.
 pub(super) fn current() -> BrokerRuntime {
-    // The first part is the executor, which spawns tasks. The second is the reactor, which uses tokio for its timers.
+    // The first part is the executor, which spawns tasks. The second is the reactor, which uses
+    // tokio for its timers.
     Runtime::new(RuntimeParts::new(Tokio::current(), TimerOnlyReactor(Tokio::current())))
 }
 

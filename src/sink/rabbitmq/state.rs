@@ -1,4 +1,5 @@
-//! Tracks a RabbitMQ sink's connection, its channel and its unconfirmed messages, and decides what to publish next.
+//! Tracks a RabbitMQ sink's connection, its channel and its unconfirmed messages, and decides what
+//! to publish next.
 //!
 //! ```text
 //!  Withdrawn ◀── Withdraw ── Open ── ChannelClosed ──▶ OpeningChannel
@@ -17,7 +18,8 @@
 //! reports a reset. No message is accepted until the relay has taken that report from the mailbox,
 //! because later events would overtake the earlier ones.
 //!
-//! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and carries out the actions.
+//! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and
+//! carries out the actions.
 
 #[cfg(test)]
 mod tests;
@@ -37,8 +39,9 @@ use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, Report};
 
-/// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher limit would also slow
-/// down lapin, the AMQP client, which scans all unconfirmed messages for each cumulative ack.
+/// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher
+/// limit would also slow down lapin, the AMQP client, which scans all unconfirmed messages for each
+/// cumulative ack.
 pub(super) const MAX_MESSAGES_IN_FLIGHT: usize = 1000;
 
 /// The part of the shutdown grace period that is reserved for closing the connection.
@@ -54,8 +57,9 @@ pub(super) struct PublishSettings {
 #[derive(Debug)]
 enum Phase {
     Open,
-    /// The relay has withdrawn its deliveries. The sink awaits their confirms, but does not report them. Disconnecting
-    /// instead could break the order, because the broker could still store those messages after later ones of the same key.
+    /// The relay has withdrawn its deliveries. The sink awaits their confirms, but does not report
+    /// them. Disconnecting instead could break the order, because the broker could still store
+    /// those messages after later ones of the same key.
     Withdrawn,
     OpeningChannel,
     /// There is no connection. The failure says why it was lost, or why the last attempt failed.
@@ -77,28 +81,35 @@ pub(super) struct PublishState {
     /// The limits on a message's size on the current connection.
     limits: MessageLimits,
     phase: Phase,
-    /// How many reports the relay must have taken before it may send, so that it has seen the last reset. `None` means that
-    /// it may not send at all: the phase is not `Open`, or `flush` has not yet put the reset in the mailbox.
+    /// How many reports the relay must have taken before it may send, so that it has seen the last
+    /// reset. `None` means that it may not send at all: the phase is not `Open`, or `flush`
+    /// has not yet put the reset in the mailbox.
     required_reports: Option<u64>,
-    /// Whether the relay has withdrawn its deliveries and offered none since. A repeated `Withdraw` is then ignored.
+    /// Whether the relay has withdrawn its deliveries and offered none since. A repeated
+    /// `Withdraw` is then ignored.
     is_withdrawn: bool,
-    /// Whether a message was refused because too many were in flight, so that the relay waits for `Report::Room`.
+    /// Whether a message was refused because too many were in flight, so that the relay waits for
+    /// `Report::Room`.
     awaits_room: bool,
-    /// The messages from the relay that are not published yet, oldest first. They are new, or wait because of a probe.
+    /// The messages from the relay that are not published yet, oldest first. They are new, or wait
+    /// because of a probe.
     accepted: Vec<AmqpMessage>,
     /// The message of the running probe, if there is one.
     probe: Option<Unconfirmed>,
-    /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message as
-    /// unroutable, which it does before it sends the confirm.
+    /// The published messages by tag, so the oldest is first. The failure is set if the broker has
+    /// returned the message as unroutable, which it does before it sends the confirm.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
-    /// The tag of the last published message. Tags count up, and match each confirm to its message.
+    /// The tag of the last published message. Tags count up, and match each confirm to its
+    /// message.
     last_tag: u64,
     /// Knows which destinations fail or need a probe.
     destinations: Destinations,
-    /// When the confirm timeout last restarted, because the broker confirmed the oldest message or unblocked the connection.
-    /// It is `None` while the broker blocks the connection, and after a failed attempt to connect.
+    /// When the confirm timeout last restarted, because the broker confirmed the oldest message or
+    /// unblocked the connection. It is `None` while the broker blocks the connection, and
+    /// after a failed attempt to connect.
     progress_at: Option<Instant>,
-    /// The number of closed channels and connection attempts since the last acknowledgement. It determines the backoff.
+    /// The number of closed channels and connection attempts since the last acknowledgement. It
+    /// determines the backoff.
     retries: u32,
     stop_deadline: Option<Instant>,
     actions: Vec<Action>,
@@ -142,9 +153,10 @@ impl PublishState {
         self.stop_deadline
     }
 
-    /// Decides whether the relay may add a message to its batch, and if so returns the size limits for that message. If it
-    /// returns `None`, a later `Report::Room` or reset tells the relay to try again. `reports_taken` counts the reports that
-    /// the relay has taken from the mailbox.
+    /// Decides whether the relay may add a message to its batch, and if so returns the size limits
+    /// for that message. If it returns `None`, a later `Report::Room` or reset tells the relay
+    /// to try again. `reports_taken` counts the reports that the relay has taken from the
+    /// mailbox.
     pub(super) fn admit(&mut self, batch_len: usize, reports_taken: u64) -> Option<MessageLimits> {
         let required_reports = self.required_reports?;
         if reports_taken < required_reports {
@@ -159,8 +171,9 @@ impl PublishState {
         Some(self.limits)
     }
 
-    /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since their admission, they are
-    /// discarded, because the next reset makes the relay enqueue them again.
+    /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since
+    /// their admission, they are discarded, because the next reset makes the relay enqueue them
+    /// again.
     pub(super) fn accept(&mut self, batch: &mut Vec<AmqpMessage>, reports_taken: u64) {
         if self.required_reports.is_some_and(|required| reports_taken >= required) {
             self.accepted.append(batch);
@@ -188,8 +201,9 @@ impl PublishState {
     pub(super) fn on_event(&mut self, event: BrokerEvent, now: Instant) {
         match event {
             BrokerEvent::Returned(envelope, failure) => {
-                // AMQP's `basic.return` has no tag, so the message is found by its envelope. If several messages match, all are marked
-                // as returned, and the relay retries them all.
+                // AMQP's `basic.return` has no tag, so the message is found by its envelope. If
+                // several messages match, all are marked as returned, and the relay
+                // retries them all.
                 for (sent, returned) in self.unconfirmed.values_mut() {
                     if sent.envelope == envelope {
                         *returned = Some(failure.clone());
@@ -259,14 +273,16 @@ impl PublishState {
         actions.append(&mut self.actions);
     }
 
-    /// Passes the pending reports to `deliver`, which must move them to the mailbox and return the number of the last one.
+    /// Passes the pending reports to `deliver`, which must move them to the mailbox and return the
+    /// number of the last one.
     pub(super) fn flush(&mut self, deliver: impl FnOnce(&mut Vec<Report>) -> u64) {
         if self.reports.is_empty() {
             return;
         }
         let number = deliver(&mut self.reports);
         if matches!(self.phase, Phase::Open) {
-            // If this is still `None`, the reports include the reset from `open`, so the relay may send once it has taken them.
+            // If this is still `None`, the reports include the reset from `open`, so the relay may
+            // send once it has taken them.
             self.required_reports.get_or_insert(number);
         }
     }
@@ -277,7 +293,8 @@ impl PublishState {
         self.accepted.len() + self.unconfirmed.len() + probing
     }
 
-    /// Publishes as many of the accepted messages as possible. If one must wait, so do the later ones of its lane.
+    /// Publishes as many of the accepted messages as possible. If one must wait, so do the later
+    /// ones of its lane.
     fn dispatch(&mut self, now: Instant) {
         let mut waiting = Vec::new();
         let mut waiting_lanes = BTreeSet::new();
@@ -301,7 +318,8 @@ impl PublishState {
         self.unconfirmed.values().any(|(sent, _)| sent.lane == lane)
     }
 
-    /// Publishes the message, probes with it or reports it as failed. Returns it instead if it must wait.
+    /// Publishes the message, probes with it or reports it as failed. Returns it instead if it must
+    /// wait.
     fn route(&mut self, message: AmqpMessage, now: Instant) -> Option<AmqpMessage> {
         let id = message.id;
         let lane = message.lane;
@@ -319,7 +337,8 @@ impl PublishState {
                 self.unconfirmed.insert(self.last_tag, (sent, None));
                 self.actions.push(Action::Publish(self.last_tag, message));
             }
-            // The rate limit is exceeded, so the message is reported as nacked without being published.
+            // The rate limit is exceeded, so the message is reported as nacked without being
+            // published.
             PublishDecision::Publish => {
                 self.report(id, Outcome::Returned(error::nack_failure(envelope)));
             }
@@ -366,7 +385,8 @@ impl PublishState {
         }
     }
 
-    /// Forgets the suspects that the relay has stopped retrying, and drops the connection if the oldest confirm is overdue.
+    /// Forgets the suspects that the relay has stopped retrying, and drops the connection if the
+    /// oldest confirm is overdue.
     fn on_tick(&mut self, server: &str, now: Instant) {
         self.destinations.expire_suspects(now);
 
@@ -394,7 +414,8 @@ impl PublishState {
         self.accepted.clear();
     }
 
-    /// Enters `phase` and forgets all messages. Returns those that were unconfirmed on the shared channel.
+    /// Enters `phase` and forgets all messages. Returns those that were unconfirmed on the shared
+    /// channel.
     fn close_channel(&mut self, phase: Phase) -> Vec<Unconfirmed> {
         self.stop_accepting(phase);
         self.probe = None;
@@ -414,7 +435,8 @@ impl PublishState {
     }
 }
 
-/// Returns the delay before the next attempt to open a channel or connection. `retries` is 1 for the shortest delay.
+/// Returns the delay before the next attempt to open a channel or connection. `retries` is 1 for
+/// the shortest delay.
 fn backoff(retries: u32, class: FailureClass) -> Duration {
     // A failure that is not transient needs an operator, so it is retried less often.
     let longest = Duration::from_secs(if class == FailureClass::Transient { 5 } else { 30 });

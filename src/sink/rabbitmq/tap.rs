@@ -1,10 +1,13 @@
-//! Inspects the frames that the broker sends to lapin, the AMQP client. The sink needs two facts that lapin hides:
+//! Inspects the frames that the broker sends to lapin, the AMQP client. The sink needs two facts
+//! that lapin hides:
 //!
 //! - `connection.start` names the server's version and its SASL mechanisms.
-//! - `basic.return` identifies a message that no queue has taken. RabbitMQ then acks that message like any other, so only
-//!   the return shows that it has failed. lapin attaches the return to whatever confirm it completes next, which may be
-//!   another message's (see its `Acknowledgements::complete_pending`). This module records the return with its message's
-//!   ID instead. The broker sends the return before the ack, so the record exists when the sink handles the ack.
+//! - `basic.return` identifies a message that no queue has taken. RabbitMQ then acks that message
+//!   like any other, so only the return shows that it has failed. lapin attaches the return to
+//!   whatever confirm it completes next, which may be another message's (see its
+//!   `Acknowledgements::complete_pending`). This module records the return with its message's ID
+//!   instead. The broker sends the return before the ack, so the record exists when the sink
+//!   handles the ack.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -39,7 +42,8 @@ pub(super) struct Greeting {
 pub(super) type OnRead = Box<dyn FnMut(&[u8]) + Send>;
 
 impl Tap {
-    /// Returns the callback that feeds this tap. It buffers incomplete frames, so the bytes may arrive in chunks of any size.
+    /// Returns the callback that feeds this tap. It buffers incomplete frames, so the bytes may
+    /// arrive in chunks of any size.
     pub(super) fn reader(self: &Arc<Self>) -> OnRead {
         let tap = Arc::clone(self);
         let mut buffer = Vec::new();
@@ -47,7 +51,8 @@ impl Tap {
         Box::new(move |chunk| {
             buffer.extend_from_slice(chunk);
             let mut rest = buffer.as_slice();
-            // Parse errors need no handling: lapin reads the same bytes, and disconnects if a frame is invalid or too large.
+            // Parse errors need no handling: lapin reads the same bytes, and disconnects if a frame
+            // is invalid or too large.
             while let Ok((after_frame, frame)) = parse_frame(rest) {
                 tap.record_frame(frame, &mut awaiting_header);
                 rest = after_frame;
@@ -57,8 +62,9 @@ impl Tap {
         })
     }
 
-    /// Records a greeting or a returned message. The message ID of a `basic.return` follows in a header frame, and until then
-    /// the return is kept in `awaiting_header` under its channel number.
+    /// Records a greeting or a returned message. The message ID of a `basic.return` follows in a
+    /// header frame, and until then the return is kept in `awaiting_header` under its channel
+    /// number.
     fn record_frame(&self, frame: AMQPFrame, awaiting_header: &mut HashMap<u16, basic::Return>) {
         match frame {
             AMQPFrame::Method(_, AMQPClass::Connection(connection::AMQPMethod::Start(start))) => {
@@ -101,8 +107,9 @@ impl Greeting {
         }
     }
 
-    /// Whether the server refuses a passive declaration without the configure permission. Earlier versions require no
-    /// permission. Later ones accept any, so their refusal proves that the user may not publish either.
+    /// Whether the server refuses a passive declaration without the configure permission. Earlier
+    /// versions require no permission. Later ones accept any, so their refusal proves that the
+    /// user may not publish either.
     pub(super) fn passive_declare_needs_configure(&self) -> bool {
         let without_suffix = self.version.split(['-', '+']).next();
         matches!(without_suffix, Some("4.2.6" | "4.3.0"))

@@ -1,11 +1,12 @@
 //! Combines the events that the request driver has taken from its inbox into batches, each of which
 //! becomes one request.
 //!
-//! No event waits for its batch to fill. Batches are nevertheless full under a backlog, because the relay then enqueues a
-//! whole batch at a time, and the inbox hands those events over together.
+//! No event waits for its batch to fill. Batches are nevertheless full under a backlog, because the
+//! relay then enqueues a whole batch at a time, and the inbox hands those events over together.
 //!
-//! The entries of a batch fail independently, so a batch never has two events of one ordering key. Events of different
-//! ordering keys have no order to keep. They may share a batch even if they have the same message key.
+//! The entries of a batch fail independently, so a batch never has two events of one ordering key.
+//! Events of different ordering keys have no order to keep. They may share a batch even if they
+//! have the same message key.
 
 use std::collections::HashMap;
 use std::mem;
@@ -14,7 +15,8 @@ use super::Connector;
 use crate::routing::{Destination, RoutedEvent};
 use crate::sink::DeliveryId;
 
-/// The events of one request, which have the same destination and are in the order in which they were enqueued.
+/// The events of one request, which have the same destination and are in the order in which they
+/// were enqueued.
 #[derive(Default)]
 pub(super) struct Batch {
     pub events: Vec<(DeliveryId, RoutedEvent)>,
@@ -33,7 +35,8 @@ impl Batch {
     }
 }
 
-/// Puts each event into one batch, within the connector's limits. The batches are sorted by their first delivery.
+/// Puts each event into one batch, within the connector's limits. The batches are sorted by their
+/// first delivery.
 pub(super) fn form_batches<C: Connector>(
     connector: &C,
     events: Vec<(DeliveryId, RoutedEvent)>,

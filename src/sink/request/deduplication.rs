@@ -1,5 +1,5 @@
-//! Computes the ID by which a receiver recognizes a redelivered event. The request driver sends it with
-//! each event. It stays the same across retries and restarts, and differs between messages.
+//! Computes the ID by which a receiver recognizes a redelivered event. The request driver sends it
+//! with each event. It stays the same across retries and restarts, and differs between messages.
 
 use std::borrow::Cow;
 
@@ -15,15 +15,16 @@ const ID_BYTES: usize = 16;
 /// The length prefix of a NULL field, which distinguishes it from an empty one.
 const NULL_LENGTH: u64 = u64::MAX;
 
-/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name. `key` is the message key, or `None` if
-/// the event has none or the receiver does not get it.
+/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name. `key` is the
+/// message key, or `None` if the event has none or the receiver does not get it.
 ///
-/// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
-/// tables and after a sequence restarts, so the hash covers the whole message. If the source polls, the message can contain
-/// the time at which its row was read. That time is left out, because it changes when the row is read again.
+/// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss.
+/// Event IDs repeat across tables and after a sequence restarts, so the hash covers the whole
+/// message. If the source polls, the message can contain the time at which its row was read. That
+/// time is left out, because it changes when the row is read again.
 ///
-/// A resend, a dead letter or a Cassandra sweep repeats an event on purpose. The header that it adds to the message
-/// changes the ID, so that the receiver does not discard the repetition.
+/// A resend, a dead letter or a Cassandra sweep repeats an event on purpose. The header that it
+/// adds to the message changes the ID, so that the receiver does not discard the repetition.
 pub(super) fn deduplication_id(
     relay: &str,
     is_polling: bool,
@@ -33,14 +34,16 @@ pub(super) fn deduplication_id(
     let read_at = if is_polling { read_time(event) } else { None };
     let without_read_time = |part| remove_time(part, read_at.as_deref());
     let mut hash = Context::new(&SHA256);
-    // Each field is prefixed with its length, so that the boundaries between fields affect the hash.
+    // Each field is prefixed with its length, so that the boundaries between fields affect the
+    // hash.
     let mut hash_field = |part: Option<&[u8]>| {
         let length = part.map_or(NULL_LENGTH, |bytes| bytes.len() as u64);
         hash.update(&length.to_be_bytes());
         hash.update(part.unwrap_or_default());
     };
 
-    // `event` is the outgoing message, and its field `event` is the outbox row from which it was built.
+    // `event` is the outgoing message, and its field `event` is the outbox row from which it was
+    // built.
     let row = &event.event;
     for text in [relay, &row.shape.schema, &row.shape.table, &event.destination.name()] {
         hash_field(Some(text.as_bytes()));
@@ -66,11 +69,13 @@ pub(super) fn deduplication_id(
     format!("{prefix:032x}")
 }
 
-/// Returns the time at which a polled row was read, as text, or `None` if its message cannot contain that time.
+/// Returns the time at which a polled row was read, as text, or `None` if its message cannot
+/// contain that time.
 ///
-/// The poller does not know a row's commit time, and puts the read time in `commit_time_micros`. A message that states the time of its
-/// event therefore contains the read time. There are two exceptions: a row with a creation time uses that instead, and a resend uses the
-/// time at which the operator requested it.
+/// The poller does not know a row's commit time, and puts the read time in `commit_time_micros`. A
+/// message that states the time of its event therefore contains the read time. There are two
+/// exceptions: a row with a creation time uses that instead, and a resend uses the time at which
+/// the operator requested it.
 fn read_time(event: &RoutedEvent) -> Option<String> {
     let has_stable_time = event.event.created_at_micros().is_some()
         || event.headers.iter().any(|(name, _)| name == RESENT_HEADER);

@@ -1,5 +1,6 @@
-//! Runs the background task of a request sink. It takes events from the inbox, sends them alone or in batches, reports
-//! the outcomes to the relay's mailbox, and reconnects with backoff. Retrying an event is left to the relay.
+//! Runs the background task of a request sink. It takes events from the inbox, sends them alone or
+//! in batches, reports the outcomes to the relay's mailbox, and reconnects with backoff. Retrying
+//! an event is left to the relay.
 //!
 //! The inbox is *finishing* once the relay has asked the sink to stop.
 
@@ -25,9 +26,10 @@ use crate::sink::{DeliveryId, Report};
 
 const RECONNECT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-/// How long to delay the outcome of a request that found the receiver unavailable, as with status 500. The relay does not
-/// lower its number of concurrent requests after such a failure, so a receiver that fails quickly would be flooded until
-/// a circuit breaker opens. During this delay the request still counts as in flight, which limits the rate.
+/// How long to delay the outcome of a request that found the receiver unavailable, as with
+/// status 500. The relay does not lower its number of concurrent requests after such a failure, so
+/// a receiver that fails quickly would be flooded until a circuit breaker opens. During this delay
+/// the request still counts as in flight, which limits the rate.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct RequestDriver<C> {
@@ -42,14 +44,16 @@ pub(super) struct RequestDriver<C> {
 }
 
 impl<C: Connector> RequestDriver<C> {
-    /// Sends events until the sink stops. `connection` is the result of the first attempt to connect.
+    /// Sends events until the sink stops. `connection` is the result of the first attempt to
+    /// connect.
     pub(super) async fn run(self, mut connection: Result<C::Connection, Failure>) {
         let mut failures = 0;
         loop {
             self.inbox.mailbox.set_connected(connection.is_ok());
             match connection {
                 Ok(connection) => {
-                    // A failed attempt to connect reports the sink as blocked. If there was one, `open` reports that the sink is unblocked.
+                    // A failed attempt to connect reports the sink as blocked. If there was one,
+                    // `open` reports that the sink is unblocked.
                     let was_blocked = failures > 0;
                     self.inbox.open(was_blocked);
                     self.serve(&connection).await;
@@ -79,10 +83,12 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
-    /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops. In the last two cases, it
-    /// first awaits the requests in flight. An abandoned request could otherwise reach the receiver after its own retry.
+    /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops.
+    /// In the last two cases, it first awaits the requests in flight. An abandoned request
+    /// could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
-        // A sink uses only one of these two sets of requests, so that a sink without batches allocates nothing for them.
+        // A sink uses only one of these two sets of requests, so that a sink without batches
+        // allocates nothing for them.
         let mut singles = FuturesUnordered::new();
         let mut batches = FuturesUnordered::new();
         let mut events_in_flight = 0;
@@ -141,8 +147,8 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
-    /// Sends one event. If the receiver has answered an earlier attempt with a `Retry-After` that has not passed yet, sends
-    /// nothing and returns that attempt's failure again.
+    /// Sends one event. If the receiver has answered an earlier attempt with a `Retry-After` that
+    /// has not passed yet, sends nothing and returns that attempt's failure again.
     async fn send(
         &self,
         connection: &C::Connection,
@@ -160,8 +166,8 @@ impl<C: Connector> RequestDriver<C> {
         (id, reply)
     }
 
-    /// Sends a batch in one request, and returns one reply for each event. Like [`Self::send`], it does not send an event
-    /// whose `Retry-After` has not passed yet.
+    /// Sends a batch in one request, and returns one reply for each event. Like [`Self::send`], it
+    /// does not send an event whose `Retry-After` has not passed yet.
     async fn send_batch(
         &self,
         connection: &C::Connection,
@@ -189,7 +195,8 @@ impl<C: Connector> RequestDriver<C> {
             }
             several => connection.send_batch(several).await,
         };
-        // Replies are matched to events by position. With a wrong count, an acknowledgement could settle the wrong event.
+        // Replies are matched to events by position. With a wrong count, an acknowledgement could
+        // settle the wrong event.
         if replies.len() != entries.len() {
             let failure =
                 Failure::transient("the response does not have one result for each event");
@@ -199,7 +206,8 @@ impl<C: Connector> RequestDriver<C> {
             results.push((id, self.throttled.record(entry.deduplication_id, reply)));
         }
 
-        // A receiver that has accepted part of the batch is working, and those acknowledgements should not wait.
+        // A receiver that has accepted part of the batch is working, and those acknowledgements
+        // should not wait.
         let has_accepted = results.iter().any(|(_, reply)| matches!(reply, Reply::Accepted));
         let is_unavailable = results.iter().any(|(_, reply)| reply.is_unavailable());
         if is_unavailable && !has_accepted {

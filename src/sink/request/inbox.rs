@@ -22,8 +22,9 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// How often `pgoutbox recover` has requested each table's processed rows again. The driver can
-    /// append this count to deduplication IDs, so that the receiver does not discard those rows.
+    /// How often `pgoutbox recover` has requested each table's processed rows again. The driver
+    /// can append this count to deduplication IDs, so that the receiver does not discard those
+    /// rows.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -31,16 +32,18 @@ pub(super) struct RequestInbox {
 #[derive(Debug, Default)]
 struct InboxState {
     queue: VecDeque<(DeliveryId, RoutedEvent)>,
-    /// How many events at the back of the queue wait for [`RequestInbox::flush`]. The driver runs in parallel with the relay,
-    /// and would otherwise send the first events of a batch while the relay still pushes the rest. It stays 0 without batches.
+    /// How many events at the back of the queue wait for [`RequestInbox::flush`]. The driver runs
+    /// in parallel with the relay, and would otherwise send the first events of a batch while
+    /// the relay still pushes the rest. It stays 0 without batches.
     unflushed_events: usize,
     /// How many of the queued events each flush has covered, oldest first. The driver takes the
     /// events of each flush separately, because the relay keeps events that are likely to fail out
     /// of the batches of others. It stays empty without batches.
     flush_sizes: VecDeque<usize>,
-    /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
-    /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
-    /// pushed an event and only then took that reset, it would enqueue the event a second time.
+    /// How many reports the relay must have taken from the mailbox before it may push, or `None`
+    /// while the inbox is closed. The count covers all reports up to the last opening, and so
+    /// includes the reset of the closing before it. If the relay pushed an event and only then
+    /// took that reset, it would enqueue the event a second time.
     required_reports: Option<u64>,
     /// Whether an event was refused, so that the relay waits for `Report::Room`.
     must_report_room: bool,
@@ -80,8 +83,8 @@ impl RequestInbox {
         }
     }
 
-    /// Queues an event. Returns `false` if the inbox is full or closed, or if the relay has not yet taken the reports that
-    /// [`Self::open`] put in the mailbox.
+    /// Queues an event. Returns `false` if the inbox is full or closed, or if the relay has not yet
+    /// taken the reports that [`Self::open`] put in the mailbox.
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
         let has_room = state.queue.len() < self.capacity
@@ -107,12 +110,14 @@ impl RequestInbox {
         self.work_available.notify_one();
     }
 
-    /// Returns the number of recoveries of the table that `shape` describes, or `None` if it has had none.
+    /// Returns the number of recoveries of the table that `shape` describes, or `None` if it has
+    /// had none.
     pub(super) fn recovery_count(&self, shape: &Shape) -> Option<u32> {
         self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
-    /// Removes the oldest events from the queue, for the driver to send. With batches, they are all from one flush.
+    /// Removes the oldest events from the queue, for the driver to send. With batches, they are all
+    /// from one flush.
     pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
         let count = if self.batch_size > 1 {
@@ -127,7 +132,8 @@ impl RequestInbox {
         state.queue.drain(..count).collect()
     }
 
-    /// Starts to accept events. `was_blocked` says that the driver has reported the sink as blocked, which this revokes.
+    /// Starts to accept events. `was_blocked` says that the driver has reported the sink as
+    /// blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
         let mut state = self.state.lock();
         let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
@@ -137,7 +143,8 @@ impl RequestInbox {
         });
     }
 
-    /// Stops accepting events, and returns every delivery to the relay. No request may be in flight.
+    /// Stops accepting events, and returns every delivery to the relay. No request may be in
+    /// flight.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.required_reports = None;
@@ -148,7 +155,8 @@ impl RequestInbox {
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
 
-    /// Tells the driver to end once it is idle. Returns whether the inbox is open, in which case deliveries may be pending.
+    /// Tells the driver to end once it is idle. Returns whether the inbox is open, in which case
+    /// deliveries may be pending.
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.is_finishing = true;

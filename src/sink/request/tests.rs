@@ -1,4 +1,5 @@
-//! Tests batches and deduplication IDs. Each test plays both the relay and the receiver, on a paused clock.
+//! Tests batches and deduplication IDs. Each test plays both the relay and the receiver, on a
+//! paused clock.
 
 use std::collections::HashSet;
 use std::mem;
@@ -329,7 +330,8 @@ impl Request {
     }
 }
 
-/// Lets the driver do all it can, including a reconnect. The paused clock advances only while every task is idle.
+/// Lets the driver do all it can, including a reconnect. The paused clock advances only while every
+/// task is idle.
 async fn run_until_idle() {
     sleep(Duration::from_secs(1)).await;
 }

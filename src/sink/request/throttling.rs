@@ -1,7 +1,9 @@
-//! Remembers each event's `Retry-After`, so that the request driver does not send the event again too early.
+//! Remembers each event's `Retry-After`, so that the request driver does not send the event again
+//! too early.
 //!
-//! The relay also honors `Retry-After`, by pausing the whole destination. But it does so only when an ordering key first
-//! fails, and not when the retries of that key fail again. This module enforces the delay for those retries too.
+//! The relay also honors `Retry-After`, by pausing the whole destination. But it does so only when
+//! an ordering key first fails, and not when the retries of that key fail again. This module
+//! enforces the delay for those retries too.
 
 use std::collections::HashMap;
 
@@ -11,15 +13,18 @@ use tokio::time::Instant;
 use super::Reply;
 use crate::primitives::failure::Failure;
 
-/// How many events are remembered. At this limit all are forgotten, which at worst lets them be retried early.
+/// How many events are remembered. At this limit all are forgotten, which at worst lets them be
+/// retried early.
 const MAX_EVENTS: usize = 4096;
 
-/// Maps an event's deduplication ID to its last failure, and to the time at which it may be sent again.
+/// Maps an event's deduplication ID to its last failure, and to the time at which it may be sent
+/// again.
 #[derive(Default)]
 pub(super) struct ThrottledEvents(Mutex<HashMap<String, (Failure, Instant)>>);
 
 impl ThrottledEvents {
-    /// Repeats the event's last failure, with the remaining delay. Returns `None` if the event may be sent now.
+    /// Repeats the event's last failure, with the remaining delay. Returns `None` if the event may
+    /// be sent now.
     pub(super) fn reply_if_throttled(&self, id: &str) -> Option<Reply> {
         let events = self.0.lock();
         let (failure, until) = events.get(id)?;

@@ -10,8 +10,9 @@ use crate::routing::{ContentKind, Destination, Headers, RoutedEvent};
 
 /// An event that serializes as one JSON object, without a trailing newline.
 ///
-/// A field that is not valid UTF-8 is written in base64, and `_base64` is appended to its name. A binary payload, as from a
-/// `bytea` column, is written that way even if it happens to be valid UTF-8, so that consumers always find it in one field.
+/// A field that is not valid UTF-8 is written in base64, and `_base64` is appended to its name. A
+/// binary payload, as from a `bytea` column, is written that way even if it happens to be valid
+/// UTF-8, so that consumers always find it in one field.
 pub struct JsonLine<'a>(pub &'a RoutedEvent);
 
 impl Serialize for JsonLine<'_> {

@@ -1,5 +1,5 @@
-//! Formats an event as one line for the stdout sink on a terminal. The line has the commit time, the event type, the
-//! aggregate and the beginning of the payload.
+//! Formats an event as one line for the stdout sink on a terminal. The line has the commit time,
+//! the event type, the aggregate and the beginning of the payload.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,8 @@ const MIN_FIELD_WIDTH: usize = 18;
 /// The length of `HH:MM:SS.mmm`.
 const TIME_OF_DAY_LEN: usize = 12;
 
-/// How much of a payload is decoded. This is more than fits on a line, and avoids decoding all of a large payload.
+/// How much of a payload is decoded. This is more than fits on a line, and avoids decoding all of a
+/// large payload.
 const MAX_PAYLOAD_BYTES: usize = 4096;
 
 /// Returns the event's summary, truncated to `columns` characters and followed by a newline.

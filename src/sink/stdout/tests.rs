@@ -1,4 +1,5 @@
-//! Tests the output formats of the stdout sink, and its behavior when the pipe is blocked or closed.
+//! Tests the output formats of the stdout sink, and its behavior when the pipe is blocked or
+//! closed.
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -17,7 +18,8 @@ const BYTEA: u32 = 17;
 /// The sink writes all events in one order, so their lane does not matter.
 const ANY_LANE: Lane = Lane(0);
 
-/// Builds an event of order 42 that has no event type, and was committed at 2026-01-02 03:04:05.000006 UTC.
+/// Builds an event of order 42 that has no event type, and was committed at 2026-01-02
+/// 03:04:05.000006 UTC.
 fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
     let column = |name: &str, type_oid| Column { name: name.to_owned(), type_oid };
     let shape = Shape {
@@ -31,7 +33,8 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
             column("event_type", TEXT),
             column("payload", payload_type),
         ],
-        // The roles are the ID, the aggregate type, the aggregate ID, the event type and the payload.
+        // The roles are the ID, the aggregate type, the aggregate ID, the event type and the
+        // payload.
         roles: [
             RoleSource::Column(0),
             RoleSource::Literal(Bytes::from_static(b"order")),
@@ -89,7 +92,8 @@ fn acknowledges(report: &Report, id: u64) -> bool {
     matches!(report, Report::Outcome(DeliveryId(found), Outcome::Acknowledged) if *found == id)
 }
 
-/// A fake pipe in which each write blocks until the test sends a permit. Dropping the permits' sender closes the pipe.
+/// A fake pipe in which each write blocks until the test sends a permit. Dropping the permits'
+/// sender closes the pipe.
 struct GatedPipe {
     permits: mpsc::Receiver<()>,
     written: mpsc::SyncSender<Vec<u8>>,
@@ -138,7 +142,8 @@ fn a_terminal_summary_is_truncated_and_escapes_control_characters() {
     // The columns are the commit time, the event type (blank here), the aggregate and the payload.
     let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), wide_terminal);
     assert_eq!(whole, "03:04:05.000                     order/42           {\"total\": 1}\n");
-    // The payload starts after 52 columns, so a width of 58 leaves room for five of its characters and the ellipsis.
+    // The payload starts after 52 columns, so a width of 58 leaves room for five of its characters
+    // and the ellipsis.
     let cut = shown(event(JSONB, Some(br#"{"total": 1}"#)), 58);
     assert_eq!(cut, "03:04:05.000                     order/42           {\"tot…\n");
     assert!(shown(event(BYTEA, Some(b"\x1b[2J")), wide_terminal).ends_with(" 4B of binary data\n"));
@@ -193,8 +198,8 @@ async fn a_blocked_pipe_applies_backpressure_until_it_is_read() {
         || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), ANY_LANE, &large)).count();
     let is_room = |report: &Report| matches!(report, Report::Room);
 
-    // Eleven events of 100 kB reach the limit of 1 MiB. The writer takes the first eleven and blocks in its write, so the
-    // next eleven stay queued.
+    // Eleven events of 100 kB reach the limit of 1 MiB. The writer takes the first eleven and
+    // blocks in its write, so the next eleven stay queued.
     assert_eq!(enqueue_until_full(), 11);
     reports_until(&mailbox, is_room).await;
     assert_eq!(enqueue_until_full(), 11);

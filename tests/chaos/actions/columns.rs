@@ -1,9 +1,10 @@
-//! Defines chaos actions that migrate the columns from which events are built. The application keeps writing, under the new
-//! names, and every record must keep its key, headers and payload.
+//! Defines chaos actions that migrate the columns from which events are built. The application
+//! keeps writing, under the new names, and every record must keep its key, headers and payload.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped. A *tenant* is a table that matches
+//! the pattern `tenant_*.outbox`.
 
 use rand::Rng;
 use serde_json::Value;
@@ -19,12 +20,13 @@ use crate::relay::Instance;
 use crate::table::{EventColumn, Table};
 use crate::walk::Walk;
 
-/// How many events are written on each side of a migration. That is enough for a key to have events on both sides.
+/// How many events are written on each side of a migration. That is enough for a key to have events
+/// on both sides.
 const EVENTS_PER_SIDE: usize = 5;
 
 impl Walk<'_> {
-    /// Runs an `ALTER TABLE` for each of `clauses` on an outbox and on its schedule table, in one transaction. Returns false if a lock
-    /// prevented that.
+    /// Runs an `ALTER TABLE` for each of `clauses` on an outbox and on its schedule table, in one
+    /// transaction. Returns false if a lock prevented that.
     fn migrate(&mut self, table: usize, clauses: &[&str]) -> Result<bool> {
         let mut names = vec![self.tables[table].name.as_str()];
         // Only the first table has a schedule table.
@@ -54,7 +56,8 @@ impl Walk<'_> {
     /// Renames a random column of `table` for a few steps, and returns whether that was possible.
     pub fn rename_random_column(&mut self, table: usize) -> Result<bool> {
         let column = self.pick(&EventColumn::ALL).ok_or("no column")?;
-        // Earlier releases follow no renames, and no relay can follow one in a table that it has never seen.
+        // Earlier releases follow no renames, and no relay can follow one in a table that it has
+        // never seen.
         if self.options.old_binary.is_some()
             || !self.tables[table].is_known_to_relays
             || self.tables[table].new_column_names.contains_key(&column)
@@ -72,7 +75,8 @@ impl Walk<'_> {
     }
 }
 
-/// Renames the column of the key, the payload or a header for a few steps. The configuration keeps the original name.
+/// Renames the column of the key, the payload or a header for a few steps. The configuration keeps
+/// the original name.
 pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.write_to(Some(table), Kind::Plain, EVENTS_PER_SIDE)?;
@@ -83,7 +87,8 @@ pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Changes the type of the payload or of a header's column. PostgreSQL refuses that for the key, which is in the shards' row filters.
+/// Changes the type of the payload or of a header's column. PostgreSQL refuses that for the key,
+/// which is in the shards' row filters.
 pub fn retype_column(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let column = walk.pick(&[EventColumn::Payload, EventColumn::Trace]).ok_or("no column")?;
@@ -96,8 +101,9 @@ pub fn retype_column(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Adds a copy of a header's required column, and drops the original. The relays must hold the table's later events, which would otherwise
-/// lack the header. The printed fix and one reload must release them.
+/// Adds a copy of a header's required column, and drops the original. The relays must hold the
+/// table's later events, which would otherwise lack the header. The printed fix and one reload must
+/// release them.
 pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     // Tenants share their entry in the configuration, and each other table is migrated only once.
     let suits = |table: &Table| !table.is_tenant() && table.former_columns.is_none();
@@ -106,7 +112,8 @@ pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.options.old_binary.is_some() || walk.scenario.messages {
         return Ok(false);
     }
-    // The relays must have recorded the columns that other actions have added, or the fix could propose one of those.
+    // The relays must have recorded the columns that other actions have added, or the fix could
+    // propose one of those.
     walk.run_settle_point()?;
     walk.await_stored_progress()?;
     walk.log_step(&format!("replace_column t{table}"));
@@ -141,7 +148,8 @@ fn kill_half_of_the_time(walk: &mut Walk, relay: usize) {
     }
 }
 
-/// Writes events that the relay must hold, starts it if it is down, and checks what it delivers within a second.
+/// Writes events that the relay must hold, starts it if it is down, and checks what it delivers
+/// within a second.
 fn write_during_hold(walk: &mut Walk, relay: usize, table: usize) -> Result {
     walk.write_to(Some(table), Kind::Plain, EVENTS_PER_SIDE)?;
     walk.write()?;

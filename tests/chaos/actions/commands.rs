@@ -1,8 +1,10 @@
-//! Defines chaos actions that run commands at arbitrary moments. They may fail or be interrupted, but must lose no event.
+//! Defines chaos actions that run commands at arbitrary moments. They may fail or be interrupted,
+//! but must lose no event.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. The walk's *scenario* is its fixed setup, and `walk.totals.add(section, name, count)` adds to a counter in the
-//! final report. Events are identified by their number.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. The walk's *scenario* is its fixed setup, and
+//! `walk.totals.add(section, name, count)` adds to a counter in the final report. Events are
+//! identified by their number.
 
 use rand::Rng;
 
@@ -35,16 +37,19 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs `clean` with a `--keep` so short that every row is old enough to be deleted. If the scenario has background retention,
-/// rows get a creation time 10 minutes in the past, so one minute is short enough.
+/// Runs `clean` with a `--keep` so short that every row is old enough to be deleted. If the
+/// scenario has background retention, rows get a creation time 10 minutes in the past, so one
+/// minute is short enough.
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // `clean` may delete rows that a running resend has yet to send. Tell the walk's checks to accept the resulting incomplete keys.
+    // `clean` may delete rows that a running resend has yet to send. Tell the walk's checks to
+    // accept the resulting incomplete keys.
     walk.record_resend_disturbance(&Disturbance::Cleanup);
     let keep = if walk.scenario.retention { "1m" } else { "1ms" };
     walk.run_interruptible_command(relay, &["clean", "--keep", keep])
 }
 
-/// Starts a resend for the key of the newest event that has a row. Logical messages and rows that their writer deleted do not count.
+/// Starts a resend for the key of the newest event that has a row. Logical messages and rows that
+/// their writer deleted do not count.
 pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(event) = walk.events.iter().rfind(|event| event.has_row()) else { return Ok(false) };
     let key = event.key.clone();
@@ -53,7 +58,8 @@ pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Checks that `drop` without `--force` discards no undelivered event.
 pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // The walk may need a new relay to replace the dropped one, so this action is impossible once no relay can be added.
+    // The walk may need a new relay to replace the dropped one, so this action is impossible once
+    // no relay can be added.
     if walk.relays.len() == MAX_RELAYS {
         return Ok(false);
     }
@@ -65,8 +71,8 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.stop(relay);
     }
 
-    // As a side effect, this check reads from the database which events were skipped. It must run before `drop` deletes that record,
-    // or those events would look lost.
+    // As a side effect, this check reads from the database which events were skipped. It must run
+    // before `drop` deletes that record, or those events would look lost.
     walk.check_invariants()?;
     // These are the numbers of the scheduled events that no relay has moved to the outbox yet.
     let still_scheduled = walk.still_scheduled()?;
@@ -90,7 +96,8 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     let waiting =
         undelivered.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
     walk.totals.add("exempt from the check of `drop`", "still in the schedule table", waiting);
-    // With this message, `drop` has kept the slot, so the events that are still in it were not discarded.
+    // With this message, `drop` has kept the slot, so the events that are still in it were not
+    // discarded.
     if output.text.contains("another client created it") && drop_adopted_slot(walk, relay)? {
         walk.totals.add(
             "exempt from the check of `drop`",
@@ -110,9 +117,9 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Removes a slot that `drop` has kept, and returns whether it still held events.
 ///
-/// If a slot has neither relay state nor a record that `init` created it, as after an earlier release's interrupted `init`, the next
-/// `init` *adopts* the slot: it uses it, but records that another client created it. `drop` keeps such a slot, with its events,
-/// unless `--slot` names it.
+/// If a slot has neither relay state nor a record that `init` created it, as after an earlier
+/// release's interrupted `init`, the next `init` *adopts* the slot: it uses it, but records that
+/// another client created it. `drop` keeps such a slot, with its events, unless `--slot` names it.
 fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut held_events = false;
     for slot in walk.slots(relay) {

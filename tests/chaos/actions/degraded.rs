@@ -1,7 +1,7 @@
 //! Defines chaos actions that make a sink slow or partly failing for a few steps.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
-/// Adds latency to the TCP proxy in front of the relay's sink. The walk calls its proxies *links*, and numbers them so that
-/// the link of a sink has the same index as the sink.
+/// Adds latency to the TCP proxy in front of the relay's sink. The walk calls its proxies *links*,
+/// and numbers them so that the link of a sink has the same index as the sink.
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     let link = walk.relays[relay].sink;
     let delay_ms = walk.rng.random_range(50..400);
@@ -32,7 +32,8 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
     write_while_degraded(walk, sink)
 }
 
-/// Makes the relay's webhook fail or hang at every attempt for about half or all of the events, which blocks their keys.
+/// Makes the relay's webhook fail or hang at every attempt for about half or all of the events,
+/// which blocks their keys.
 pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     // One in this many events fails.

@@ -1,8 +1,10 @@
-//! Defines chaos actions that change the configuration, or the number of relays and their instances.
+//! Defines chaos actions that change the configuration, or the number of relays and their
+//! instances.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. The walk's *scenario* is its fixed setup. The relay with the index N is named `rN`.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped. The walk's *scenario* is its fixed
+//! setup. The relay with the index N is named `rN`.
 
 use rand::Rng;
 
@@ -13,8 +15,9 @@ use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Initializes and starts a relay for all tables. `polls` selects polling instead of WAL mode, and `sink` is the index of one of
-    /// the walk's two sinks. With `sends_existing`, the relay also delivers the rows that are already in the tables.
+    /// Initializes and starts a relay for all tables. `polls` selects polling instead of WAL mode,
+    /// and `sink` is the index of one of the walk's two sinks. With `sends_existing`, the relay
+    /// also delivers the rows that are already in the tables.
     pub fn add_relay(&mut self, polls: bool, sink: usize, sends_existing: bool) -> Result {
         // Creating a slot waits for open transactions.
         self.end_all_faults()?;
@@ -33,7 +36,8 @@ impl Walk<'_> {
             ..Relay::default()
         });
 
-        // In this scenario, the relay uses an existing `FOR ALL TABLES` publication. Shards cannot, because each needs a row filter.
+        // In this scenario, the relay uses an existing `FOR ALL TABLES` publication. Shards cannot,
+        // because each needs a row filter.
         if self.scenario.database.all_tables && shards == 1 {
             self.execute_unless_locked(&format!(
                 "CREATE PUBLICATION r{relay} FOR ALL TABLES WITH (publish_via_partition_root)"
@@ -46,8 +50,9 @@ impl Walk<'_> {
         self.start_missing_instances(relay)
     }
 
-    /// Applies a changed configuration by a restart, a rolling restart or a reload, or in one of seven cases leaves it to the next
-    /// restart. It always returns true, which the calling action passes on to say that it was possible.
+    /// Applies a changed configuration by a restart, a rolling restart or a reload, or in one of
+    /// seven cases leaves it to the next restart. It always returns true, which the calling
+    /// action passes on to say that it was possible.
     pub fn deploy_config(&mut self, relay: usize) -> Result<bool> {
         match self.rng.random_range(0..7) {
             0 | 1 => self.restart(relay)?,
@@ -82,14 +87,16 @@ pub fn move_route(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Switches between WAL mode and polling. Only a switch to WAL mode requires `init`.
 pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // This adds the columns that polling needs to all tables, and returns false after a lock timeout.
+    // This adds the columns that polling needs to all tables, and returns false after a lock
+    // timeout.
     if !walk.make_pollable()? {
         return Ok(false);
     }
     walk.relays[relay].polls = !walk.relays[relay].polls;
     walk.relays[relay].has_only_polled = false;
-    // Around the switch, events of any table may miss the slot and be read from the table instead. Tell the walk's checks, so that
-    // they excuse the events whose order or delivery such a read cannot guarantee.
+    // Around the switch, events of any table may miss the slot and be read from the table instead.
+    // Tell the walk's checks, so that they excuse the events whose order or delivery such a
+    // read cannot guarantee.
     walk.record_exposure(relay, /* table */ None, Exposure::Gap);
     let needs_init = !walk.relays[relay].polls;
     if needs_init || walk.rng.random() {
@@ -112,8 +119,9 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
         if instance.reload(&config)? {
             signalled = true;
         }
-        // The instance may reject the reload, so it is unknown which configuration it now runs. `Null` differs from every real
-        // configuration, which makes the next settle point restart the instance.
+        // The instance may reject the reload, so it is unknown which configuration it now runs.
+        // `Null` differs from every real configuration, which makes the next settle point
+        // restart the instance.
         if instance.config != config {
             instance.config = serde_json::Value::Null;
         }
@@ -122,8 +130,9 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(signalled)
 }
 
-/// Toggles whether the relay has standby instances. If they are turned on, the walk starts them after this action.
-/// Otherwise the older instance of each shard is dropped here, which kills it. Returns false if there was no such instance to kill.
+/// Toggles whether the relay has standby instances. If they are turned on, the walk starts them
+/// after this action. Otherwise the older instance of each shard is dropped here, which kills it.
+/// Returns false if there was no such instance to kill.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby = !relay.has_standby;
@@ -138,7 +147,8 @@ pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(relay.has_standby || relay.instances.len() < instances_before)
 }
 
-/// Adds an independent relay for the same tables, unless two are already live. `MAX_RELAYS` also counts the dropped relays.
+/// Adds an independent relay for the same tables, unless two are already live. `MAX_RELAYS` also
+/// counts the dropped relays.
 pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.live_relays().len() > 1 || walk.relays.len() == MAX_RELAYS {
         return Ok(false);

@@ -1,11 +1,13 @@
-//! Defines chaos actions for routine database maintenance. Each must be *harmless*: afterwards the relays need no
-//! operator, and do not redeliver most of the table.
+//! Defines chaos actions for routine database maintenance. Each must be *harmless*: afterwards the
+//! relays need no operator, and do not redeliver most of the table.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. The walk's *scenario* is its fixed setup. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. The walk's *scenario* is its fixed setup. A *tenant* is a table
+//! that matches the pattern `tenant_*.outbox`.
 //!
-//! `Walk::run_harmless_action` waits until the relays have delivered everything, runs a closure, and checks that it was harmless.
-//! `execute_unless_locked` returns false after a lock timeout or a deadlock. Tables are identified by their index.
+//! `Walk::run_harmless_action` waits until the relays have delivered everything, runs a closure,
+//! and checks that it was harmless. `execute_unless_locked` returns false after a lock timeout or a
+//! deadlock. Tables are identified by their index.
 
 use std::thread;
 
@@ -20,7 +22,8 @@ use crate::table::{Layout, StatusColumn, Table};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-/// The first major version of PostgreSQL with `REPACK`. It is compared as text with `server_version_num`.
+/// The first major version of PostgreSQL with `REPACK`. It is compared as text with
+/// `server_version_num`.
 const REPACK_VERSION: &str = "19";
 
 /// Repacks an outbox or the `pgoutbox` schema, online or with `VACUUM FULL`.
@@ -46,7 +49,8 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
         ))?;
         let tables = tables.concat();
 
-        // Only the oldest test server has the extension `pg_repack`. A newer one uses `REPACK` if it has that command.
+        // Only the oldest test server has the extension `pg_repack`. A newer one uses `REPACK` if
+        // it has that command.
         if is_online && walk.server.cluster.version == Version::Oldest {
             return pg_repack(walk, &tables);
         }
@@ -79,12 +83,14 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }
-    // A later action may run `pg_upgrade`, which would fail if the extension remained, because the newest server lacks it.
+    // A later action may run `pg_upgrade`, which would fail if the extension remained, because the
+    // newest server lacks it.
     walk.sql.execute("DROP EXTENSION pg_repack CASCADE")?;
     Ok(true)
 }
 
-/// Rewrites a table in a migration that queues behind an open writer, and commits while a relay waits for its lock.
+/// Rewrites a table in a migration that queues behind an open writer, and commits while a relay
+/// waits for its lock.
 pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.run_harmless_action(table, |walk| {
@@ -100,7 +106,8 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
         }
 
         let name = &walk.tables[table].name;
-        // `note` is a spare integer column of every test table. The `USING` expression forces a rewrite even if it is a `bigint` already.
+        // `note` is a spare integer column of every test table. The `USING` expression forces a
+        // rewrite even if it is a `bigint` already.
         let alter = format!("ALTER TABLE {name} ALTER note TYPE bigint USING note + 1");
         let rewritten = thread::scope(|scope| -> Result<bool> {
             let sql = format!("BEGIN; SET LOCAL lock_timeout = '10s'; {alter}");
@@ -115,7 +122,8 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.record_commit(&batch.events);
 
         if rewritten {
-            // Wait for a new read by a relay. Its snapshot sees the writer's commit, but not the rewritten rows.
+            // Wait for a new read by a relay. Its snapshot sees the writer's commit, but not the
+            // rewritten rows.
             let now = walk.sql.value("SELECT clock_timestamp()")?;
             await_lock_wait(&walk.sql, &format!("usename = 'relay' AND xact_start > '{now}'"))?;
             migration.execute("COMMIT")?;
@@ -125,8 +133,8 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     })
 }
 
-/// Waits up to about a second until an SQL session that matches `condition` waits for a lock. A timeout is no error,
-/// because a relay in WAL mode may never request one.
+/// Waits up to about a second until an SQL session that matches `condition` waits for a lock. A
+/// timeout is no error, because a relay in WAL mode may never request one.
 fn await_lock_wait(sql: &SqlSession, condition: &str) -> Result {
     let waiting =
         format!("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND {condition}");
@@ -139,10 +147,12 @@ fn await_lock_wait(sql: &SqlSession, condition: &str) -> Result {
     Ok(())
 }
 
-/// Copies an outbox to a table that is dropped again. Only a `FOR ALL TABLES` publication streams its rows.
+/// Copies an outbox to a table that is dropped again. Only a `FOR ALL TABLES` publication streams
+/// its rows.
 pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
-    // If such a publication streams the copy and an outbox has inheritance children, the relay cannot tell the dropped copy from a
-    // dropped child. It then halts by design (docs/edge-cases.md), so the action would not be harmless.
+    // If such a publication streams the copy and an outbox has inheritance children, the relay
+    // cannot tell the dropped copy from a dropped child. It then halts by design
+    // (docs/edge-cases.md), so the action would not be harmless.
     let has_children = walk.tables.iter().any(|it| it.shape.layout == Layout::Inherited);
     if walk.scenario.database.all_tables && has_children {
         return Ok(false);
@@ -156,7 +166,8 @@ pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
     })
 }
 
-/// Renames a table, creates a partitioned one in its place and attaches the old one, in one transaction.
+/// Renames a table, creates a partitioned one in its place and attaches the old one, in one
+/// transaction.
 pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == Layout::Plain) else {
         return Ok(false);
@@ -197,8 +208,8 @@ walk.tables[table].children = 1;
     })
 }
 
-/// Detaches a polled partition whose name matches the pattern of the tenants, and then drops it. The relays then see
-/// a new table, but must not redeliver its rows.
+/// Detaches a polled partition whose name matches the pattern of the tenants, and then drops it.
+/// The relays then see a new table, but must not redeliver its rows.
 pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     const PARTITION: &str = "tenant_detached.outbox";
     let all_relays_only_poll = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
@@ -209,7 +220,8 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     };
     let Some(table) = walk.pick_table(is_candidate) else { return Ok(false) };
 
-    // Give the newest partition a tenant's name. Partitions are numbered from 1, so its number is their count, `children`.
+    // Give the newest partition a tenant's name. Partitions are numbered from 1, so its number is
+    // their count, `children`.
     let name = walk.tables[table].name.clone();
     let child = walk.tables[table].child_name(walk.tables[table].children);
     if !walk.execute_unless_locked(&format!(
@@ -222,7 +234,8 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     let migration = walk.server.connect_as_application()?;
     let mut deliveries_before = Vec::new();
     walk.run_harmless_action(table, |walk| {
-        // Note how often the partition's events have been delivered so far. The walk identifies an event by a number in its event type.
+        // Note how often the partition's events have been delivered so far. The walk identifies an
+        // event by a number in its event type.
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
         deliveries_before = walk
             .delivery_counts(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])));

@@ -1,8 +1,9 @@
-//! Defines the chaos action in which one sink is unavailable while another is available, so that its events are parked.
+//! Defines the chaos action in which one sink is unavailable while another is available, so that
+//! its events are parked.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped.
 //!
 //! Events are identified by their number, and `Kind::Plain` is an ordinary, deliverable row.
 //! `walk.totals.add(section, name, count)` adds to a counter in the final report.
@@ -17,7 +18,8 @@ use crate::relay::Instance;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-/// The window of all shards together. A relay parks an unavailable sink's events immediately once its window is half full.
+/// The window of all shards together. A relay parks an unavailable sink's events immediately once
+/// its window is half full.
 const WINDOW_EVENTS: usize = 24;
 /// How many events are written during the outage. They fill more than half of the window.
 const OUTAGE_EVENTS: usize = 16;
@@ -25,11 +27,12 @@ const OUTAGE_EVENTS: usize = 16;
 /// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    // Keep a second sink in the configuration, which has no route but stays available. If all of its sinks were down, the relay would
-    // just wait for them, and park nothing.
+    // Keep a second sink in the configuration, which has no route but stays available. If all of
+    // its sinks were down, the relay would just wait for them, and park nothing.
     walk.relays[relay].keeps_unused_sink = true;
     walk.relays[relay].window = Some(WINDOW_EVENTS / usize::from(walk.relays[relay].shards));
-    // This deploys the configuration, and delivers all earlier events, so that none is in flight when the outage begins.
+    // This deploys the configuration, and delivers all earlier events, so that none is in flight
+    // when the outage begins.
     walk.run_settle_point()?;
 
     let sink = walk.relays[relay].sink;
@@ -43,14 +46,17 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
-    // Restore the default window in the configuration, but do not deploy it yet. A restart would discard any stale copies of the events
-    // that the Kafka client still holds, and so hide the duplicates that this action looks for.
+    // Restore the default window in the configuration, but do not deploy it yet. A restart would
+    // discard any stale copies of the events that the Kafka client still holds, and so hide the
+    // duplicates that this action looks for.
     walk.relays[relay].window = None;
-    // Each entry is `((relay, event number), allowed deliveries)`. The check below fails if more than half of the events exceed that limit.
+    // Each entry is `((relay, event number), allowed deliveries)`. The check below fails if more
+    // than half of the events exceed that limit.
     let one_delivery_each =
         written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
     walk.await_delivery()?;
-    // Deliver one more event, so that late duplicates have time to arrive before the deliveries are counted.
+    // Deliver one more event, so that late duplicates have time to arrive before the deliveries are
+    // counted.
     walk.write_to(Some(table), Kind::Plain, /* count */ 1)?;
     walk.await_delivery()?;
     walk.read_all_deliveries()?;
@@ -58,7 +64,8 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Writes events, waits until most of them are parked, and usually skips one. Returns the numbers of all that it wrote.
+/// Writes events, waits until most of them are parked, and usually skips one. Returns the numbers
+/// of all that it wrote.
 fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usize>> {
     let is_disconnected = |instance: &Instance| {
         // There is nothing to wait for in a standby, or in an instance that does not answer.
@@ -96,13 +103,15 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     {
         let skipped = walk.skip_event(relay, number, LONG_TIMEOUT_MS)?;
         walk.totals.add("sink outages", "events skipped", skipped.into());
-        // As a side effect, this read tells the walk that the event was skipped, so that it no longer expects a delivery.
+        // As a side effect, this read tells the walk that the event was skipped, so that it no
+        // longer expects a delivery.
         walk.read_parked_events()?;
     }
     Ok(batch.events)
 }
 
-/// Polls until `is_done` or the time is up. A timeout is no error, so a caller that depends on the condition must check it again.
+/// Polls until `is_done` or the time is up. A timeout is no error, so a caller that depends on the
+/// condition must check it again.
 pub fn wait_up_to_seconds(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
     for _ in 0..seconds * 10 {
         if is_done()? {

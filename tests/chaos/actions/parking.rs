@@ -1,20 +1,24 @@
 //! Defines chaos actions that write undeliverable events, and actions that resolve them.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. Events are identified by their number, which is their index in `walk.events`.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. Events are identified by their number, which is their index in
+//! `walk.events`.
 //!
-//! The configuration has a counter, its *generation*. An undeliverable event is built to fail under the current generation, which
-//! its `Kind` records. The next generation has the route, the size limit and the schema that make it deliverable.
+//! The configuration has a counter, its *generation*. An undeliverable event is built to fail under
+//! the current generation, which its `Kind` records. The next generation has the route, the size
+//! limit and the schema that make it deliverable.
 
 use crate::Result;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Runs `parked skip` for the event `number`, and returns whether the command succeeded within `timeout_ms`.
+    /// Runs `parked skip` for the event `number`, and returns whether the command succeeded within
+    /// `timeout_ms`.
     pub fn skip_event(&mut self, relay: usize, number: usize, timeout_ms: u64) -> Result<bool> {
         let event = &mut self.events[number];
-        // `obligations` tracks what each relay must do with the event. Record the request there, so that the checks accept the skip.
+        // `obligations` tracks what each relay must do with the event. Record the request there, so
+        // that the checks accept the skip.
         event.obligations.entry(relay).or_default().skip_requested = true;
         let id = event.id.clone();
         let key = event.key.clone();
@@ -39,8 +43,8 @@ pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
     write_one_event(walk, Kind::Oversized(walk.generation))
 }
 
-/// Writes an event that violates its JSON Schema. That is impossible if the walk also runs an earlier release (`old_binary`),
-/// because its configuration then has no schemas.
+/// Writes an event that violates its JSON Schema. That is impossible if the walk also runs an
+/// earlier release (`old_binary`), because its configuration then has no schemas.
 pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(walk.options.old_binary.is_none() && write_one_event(walk, Kind::Invalid(walk.generation))?)
 }
@@ -54,7 +58,8 @@ pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.deploy_config_to_all()
 }
 
-/// Skips an event that is still undeliverable. Any other event could be in flight, and so be delivered despite the skip.
+/// Skips an event that is still undeliverable. Any other event could be in flight, and so be
+/// delivered despite the skip.
 pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     // Each entry has the index of a relay, and the number of an event that it has yet to deliver.
     let mut candidates = walk.pending_deliveries();
@@ -74,7 +79,8 @@ pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs `parked retry --all`, if the relay has parked events. The command may be killed before it ends.
+/// Runs `parked retry --all`, if the relay has parked events. The command may be killed before it
+/// ends.
 pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {
     let parked_events = walk.read_parked_events().unwrap_or_default();
     let has_parked = parked_events.keys().any(|&(owner, _event_number)| owner == relay);

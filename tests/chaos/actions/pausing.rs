@@ -1,7 +1,9 @@
-//! Defines the chaos action that pauses sinks for a few steps, and what a paused sink must not receive.
+//! Defines the chaos action that pauses sinks for a few steps, and what a paused sink must not
+//! receive.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, and every event must be delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, and every event must be
+//! delivered or skipped.
 
 use rand::Rng;
 use serde_json::Value;
@@ -23,7 +25,8 @@ const PAUSE_TIMEOUT_MS: u64 = 8000;
 /// A pause for which the command has reported that nothing is in flight.
 pub struct ConfirmedPause {
     sinks: Vec<usize>,
-    /// Events with lower numbers may be in a request that an earlier fault has delayed, and that no running relay knows of.
+    /// Events with lower numbers may be in a request that an earlier fault has delayed, and that
+    /// no running relay knows of.
     first_checked_event: usize,
     /// The number of the last process that started before the confirmation.
     last_process: usize,
@@ -31,7 +34,8 @@ pub struct ConfirmedPause {
 }
 
 impl ConfirmedPause {
-    /// Returns whether a record violates the pause. `resent_at` is the time at which its resend was requested, if it has one.
+    /// Returns whether a record violates the pause. `resent_at` is the time at which its resend was
+    /// requested, if it has one.
     pub fn forbids(
         &self,
         sink: usize,
@@ -55,7 +59,8 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    // No fault can delay the events that follow a settle point, so they also show whether `pause` waits for those in flight.
+    // No fault can delay the events that follow a settle point, so they also show whether `pause`
+    // waits for those in flight.
     let mut first_undisturbed_event = None;
     if walk.rng.random_bool(0.25) {
         walk.run_settle_point()?;
@@ -82,7 +87,8 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
     let output = walk.run_command(relay, &args, timeout_ms)?;
 
     let is_confirmed = output.code == Some(0) && output.text.contains("nothing is in flight");
-    // The command does not wait for an instance that has lost its slot or lease, and that may not have noticed it yet.
+    // The command does not wait for an instance that has lost its slot or lease, and that may not
+    // have noticed it yet.
     let is_in_doubt = !walk.relays[relay].is_streaming()
         || walk.has_fault(|fault| matches!(fault, Fault::Frozen { .. } | Fault::Stalled { .. }));
     if is_confirmed && !is_in_doubt {
@@ -102,7 +108,8 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 impl Walk<'_> {
-    /// Checks what has arrived during the pause, and runs `resume` once. That may leave a pause for [`Self::resume_all_sinks`].
+    /// Checks what has arrived during the pause, and runs `resume` once. That may leave a pause for
+    /// [`Self::resume_all_sinks`].
     pub fn end_pause(&mut self, relay: usize) -> Result {
         self.read_all_deliveries()?;
         self.relays[relay].confirmed_pause = None;
@@ -116,7 +123,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Runs `resume` until the database has no pause, whether a command has left one or a failover or a restore has brought it back.
+    /// Runs `resume` until the database has no pause, whether a command has left one or a failover
+    /// or a restore has brought it back.
     pub fn resume_all_sinks(&mut self) -> Result {
         for relay in self.live_relays() {
             let mut attempts = 0;
@@ -136,7 +144,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Returns whether the database has a pause for the relay. If a lock prevents the read, it is assumed to have one.
+    /// Returns whether the database has a pause for the relay. If a lock prevents the read, it is
+    /// assumed to have one.
     fn has_stored_pause(&self, relay: usize) -> Result<bool> {
         let sql = format!(
             "SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/pause/state' AND polled <> ''"

@@ -1,12 +1,14 @@
-//! Defines chaos actions for outages that exceed `wal_budget`, the catch-up after them, and invalidated slots.
+//! Defines chaos actions for outages that exceed `wal_budget`, the catch-up after them, and
+//! invalidated slots.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped.
 //!
-//! `walk.write()` writes random events, and `walk.totals` has the counters of the final report. A relay that is started
-//! with `has_short_waits` shortens its timers, so that an outage need not last long. Relays reach each sink through a `proxy`, whose
-//! `close` begins an outage and whose `listen` ends it.
+//! `walk.write()` writes random events, and `walk.totals` has the counters of the final report. A
+//! relay that is started with `has_short_waits` shortens its timers, so that an outage need not
+//! last long. Relays reach each sink through a `proxy`, whose `close` begins an outage and whose
+//! `listen` ends it.
 
 use rand::Rng;
 
@@ -19,24 +21,28 @@ use crate::operator::LONG_TIMEOUT_MS;
 use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
 
-/// Writes 2 MiB of WAL without events, which is twice the relays' `wal_budget`, and returns its LSN.
+/// Writes 2 MiB of WAL without events, which is twice the relays' `wal_budget`, and returns its
+/// LSN.
 const WRITE_UNRELATED_WAL: &str =
     "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`). By chance, a tenth of those
-/// 32 × 4 keys get no event. The other 115 or so are more keys than the relay loads from the parked table at once.
+/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`).
+/// By chance, a tenth of those 32 × 4 keys get no event. The other 115 or so are more keys than the
+/// relay loads from the parked table at once.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
-/// The rate limit of all shards together. The *catch-up*, the delivery of the backlog's 256 events, then takes about 4 s.
+/// The rate limit of all shards together. The *catch-up*, the delivery of the backlog's 256 events,
+/// then takes about 4 s.
 const CATCH_UP_EVENTS_PER_SECOND: usize = 60;
 
-/// Exceeds the WAL budget during a sink outage, and checks that the slot advances without a broker. The walk then
-/// continues while events may still be parked.
+/// Exceeds the WAL budget during a sink outage, and checks that the slot advances without a broker.
+/// The walk then continues while events may still be parked.
 pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.relays[relay].polls {
         return Ok(false);
     }
-    // The short waits apply only to a new process, so stop the relay. The settle point starts it again.
+    // The short waits apply only to a new process, so stop the relay. The settle point starts it
+    // again.
     walk.stop(relay);
     walk.relays[relay].has_short_waits = true;
     walk.run_settle_point()?;
@@ -60,15 +66,18 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that backlog.
+/// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that
+/// backlog.
 pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // A polling relay retains no WAL. With `old_binary`, the walk also runs an earlier release, which may lack the setting.
+    // A polling relay retains no WAL. With `old_binary`, the walk also runs an earlier release,
+    // which may lack the setting.
     let has_wal_budget = !walk.relays[relay].polls && walk.options.old_binary.is_none();
     if !has_wal_budget {
         return Ok(false);
     }
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    // The rate limit is set after the settle point, so that it does not slow down earlier events and resends.
+    // The rate limit is set after the settle point, so that it does not slow down earlier events
+    // and resends.
     walk.run_settle_point()?;
     let shards = usize::from(walk.relays[relay].shards);
     walk.relays[relay].max_rate = Some(CATCH_UP_EVENTS_PER_SECOND / shards);
@@ -102,11 +111,13 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
     for _ in 0..BACKLOG_TRANSACTIONS {
-        // The walk writes to `KEYS_PER_SOURCE` numbered keys, after skipping the first `retired_keys`. This thus switches to unused keys.
+        // The walk writes to `KEYS_PER_SOURCE` numbered keys, after skipping the first
+        // `retired_keys`. This thus switches to unused keys.
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
-    // Parking writes WAL too, so the relay limits it to a tenth of all WAL written. Write 4 MiB more, so that the whole backlog fits.
+    // Parking writes WAL too, so the relay limits it to a tenth of all WAL written. Write 4 MiB
+    // more, so that the whole backlog fits.
     walk.sql.execute(&format!("{WRITE_UNRELATED_WAL}; {WRITE_UNRELATED_WAL}"))?;
     force_parking_by_wal_pressure(walk, relay)
 }
@@ -116,7 +127,8 @@ fn count_undelivered(walk: &mut Walk, relay: usize) -> Result<usize> {
     Ok(walk.events.iter().filter(|event| event.is_pending(relay)).count())
 }
 
-/// Stops, kills or reloads all instances of the relay, or starts a resend. Returns the name of its choice.
+/// Stops, kills or reloads all instances of the relay, or starts a resend. Returns the name of its
+/// choice.
 fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static str> {
     match walk.rng.random_range(0..4) {
         0 => {
@@ -141,7 +153,8 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
     }
 }
 
-/// Writes events and then more WAL than the budget. Fails unless the relay's slots advance beyond all of it.
+/// Writes events and then more WAL than the budget. Fails unless the relay's slots advance beyond
+/// all of it.
 fn force_parking_by_wal_pressure(walk: &mut Walk, relay: usize) -> Result {
     for _ in 0..6 {
         walk.write()?;
@@ -175,10 +188,11 @@ fn reload_or_kill(walk: &mut Walk, relay: usize) -> Result {
     walk.start_missing_instances(relay)
 }
 
-/// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers automatically if its
-/// tables allow that. Otherwise the walk later runs `recover`.
+/// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers
+/// automatically if its tables allow that. Otherwise the walk later runs `recover`.
 pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // End the faults first, because the checkpoint below would wait for the walsender of a relay that is paused with SIGSTOP.
+    // End the faults first, because the checkpoint below would wait for the walsender of a relay
+    // that is paused with SIGSTOP.
     walk.end_all_faults()?;
 
     let set_wal_limit = |walk: &Walk, size: &str| {
@@ -189,7 +203,8 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     for _ in 0..3 {
         walk.write()?;
     }
-    // Give the server time to apply the limit. Then move the WAL past it, so that the checkpoint invalidates the slots that lag.
+    // Give the server time to apply the limit. Then move the WAL past it, so that the checkpoint
+    // invalidates the slots that lag.
     pause_ms(100);
     walk.sql.execute(&format!(
         "{WRITE_UNRELATED_WAL}; SELECT pg_switch_wal(); {WRITE_UNRELATED_WAL}; CHECKPOINT"
@@ -204,7 +219,8 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.write()?;
     pause_ms(walk.rng.random_range(0..1500));
 
-    // Despite its name, the column `polled` holds the stored state of every relay, as JSON. An automatic recovery adds `was_invalidated`.
+    // Despite its name, the column `polled` holds the stored state of every relay, as JSON. An
+    // automatic recovery adds `was_invalidated`.
     let recovered =
         walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
     walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());

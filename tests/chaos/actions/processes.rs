@@ -1,13 +1,14 @@
-//! Defines chaos actions that kill or freeze processes and break network links. A *link* is the proxy between the
-//! relays and either a sink or PostgreSQL.
+//! Defines chaos actions that kill or freeze processes and break network links. A *link* is the
+//! proxy between the relays and either a sink or PostgreSQL.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible.
 //!
-//! Each action is one *step* of the walk. `keep_fault_active` records a fault, and undoes it a few steps later.
+//! Each action is one *step* of the walk. `keep_fault_active` records a fault, and undoes it a few
+//! steps later.
 //!
-//! While a relay is down, a trial briefly runs under its name. The trial must not consume the relay's events, or the walk's later
-//! checks report them as lost.
+//! While a relay is down, a trial briefly runs under its name. The trial must not consume the
+//! relay's events, or the walk's later checks report them as lost.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -18,7 +19,8 @@ use crate::faults::{Fault, POSTGRES_LINK};
 use crate::incomplete::Disturbance;
 use crate::walk::Walk;
 
-/// Signals a random instance, and returns its index. Returns `None` if it is not running, or would be frozen twice.
+/// Signals a random instance, and returns its index. Returns `None` if it is not running, or would
+/// be frozen twice.
 fn signal_random_instance(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
     let index = walk.pick(&Vec::from_iter(0..walk.relays[relay].instances.len()))?;
     let instance = &mut walk.relays[relay].instances[index];
@@ -61,7 +63,8 @@ pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Chooses the link to the relay's sink or to PostgreSQL. Returns `None` if the relay has no instance.
+/// Chooses the link to the relay's sink or to PostgreSQL. Returns `None` if the relay has no
+/// instance.
 fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
     if walk.relays[relay].instances.is_empty() {
         return None;
@@ -80,7 +83,8 @@ pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.link_proxy(link).reset();
     if link != POSTGRES_LINK {
-        // The reset can fail the requests of a running resend, so tell the walk's checks to accept the keys that it leaves incomplete.
+        // The reset can fail the requests of a running resend, so tell the walk's checks to accept
+        // the keys that it leaves incomplete.
         walk.record_resend_disturbance(&Disturbance::SinkFailure);
     }
     Ok(true)

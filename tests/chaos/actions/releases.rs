@@ -1,8 +1,9 @@
-//! Defines chaos actions that upgrade from the *old binary*, the earlier release in `CHAOS_OLD_BIN`, and roll back to it.
+//! Defines chaos actions that upgrade from the *old binary*, the earlier release in
+//! `CHAOS_OLD_BIN`, and roll back to it.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped.
 
 use rand::Rng;
 
@@ -11,7 +12,8 @@ use crate::ledger::Exposure;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Moves all relays to the old binary or to the current one. Returns false if they already run it.
+    /// Moves all relays to the old binary or to the current one. Returns false if they already run
+    /// it.
     pub fn deploy_binary(&mut self, use_old: bool) -> Result<bool> {
         if self.runs_old_binary == use_old {
             return Ok(false);
@@ -19,11 +21,13 @@ impl Walk<'_> {
         self.runs_old_binary = use_old;
         self.log_detail(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
-            // A relay that converts the other release's stored state may start a backfill, which cannot keep every event in order.
-            // Recording this *exposure* tells the walk's order check to allow for that.
+            // A relay that converts the other release's stored state may start a backfill, which
+            // cannot keep every event in order. Recording this *exposure* tells the
+            // walk's order check to allow for that.
             let all_tables = None;
             self.record_exposure(relay, all_tables, Exposure::TableRead);
-            // Most deployments are rolling ones, in which both releases run side by side for a while. The exact share is arbitrary.
+            // Most deployments are rolling ones, in which both releases run side by side for a
+            // while. The exact share is arbitrary.
             if self.rng.random_bool(0.7) {
                 self.rolling_restart(relay)?;
             } else {
@@ -34,7 +38,8 @@ impl Walk<'_> {
     }
 }
 
-/// Deploys the current binary. Half of the time it then runs `init`, which is killed after a random time limit.
+/// Deploys the current binary. Half of the time it then runs `init`, which is killed after a random
+/// time limit.
 pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     let use_old = false;
     let upgraded = walk.deploy_binary(use_old)?;
@@ -44,8 +49,9 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(upgraded)
 }
 
-/// Rolls back to the old binary. That binary cannot repair gaps or reroute parked events, so a settle point first ensures that there are
-/// none. The old binary also rejects the stored state of a shard, so this action is impossible while any relay is sharded.
+/// Rolls back to the old binary. That binary cannot repair gaps or reroute parked events, so a
+/// settle point first ensures that there are none. The old binary also rejects the stored state of
+/// a shard, so this action is impossible while any relay is sharded.
 pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
     let is_sharded = walk.relays.iter().any(|relay| !relay.dropped && relay.shards > 1);
     if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {

@@ -1,18 +1,22 @@
-//! Defines chaos actions after which a relay could send an old event behind the newer ones of its key.
+//! Defines chaos actions after which a relay could send an old event behind the newer ones of its
+//! key.
 //!
-//! The walk checks that the last record of each key is the key's newest event. A further event would hide a violation, so some of the
-//! actions *retire* the current keys, which means that the walk writes no more events for them.
+//! The walk checks that the last record of each key is the key's newest event. A further event
+//! would hide a violation, so some of the actions *retire* the current keys, which means that the
+//! walk writes no more events for them.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped.
 //!
-//! An event has an *obligation* per relay, which records how that relay must deliver it and has done so. A *disturbance* is
-//! something that can interrupt a resend. The walk fails if a relay lists a key as incomplete although no disturbance was recorded.
-//! `shape.seq` says whether a table has an *order column*, which numbers its rows from a sequence.
+//! An event has an *obligation* per relay, which records how that relay must deliver it and has
+//! done so. A *disturbance* is something that can interrupt a resend. The walk fails if a relay
+//! lists a key as incomplete although no disturbance was recorded. `shape.seq` says whether a table
+//! has an *order column*, which numbers its rows from a sequence.
 //!
-//! A plain event with the number N has the type `event-N`. A webhook accepts an event with status 204, and rejects it with 422.
-//! `run_interruptible_command` kills its command after a random time, and always returns true.
+//! A plain event with the number N has the type `event-N`. A webhook accepts an event with status
+//! 204, and rejects it with 422. `run_interruptible_command` kills its command after a random time,
+//! and always returns true.
 
 use std::time::Duration;
 
@@ -28,7 +32,8 @@ use crate::writer::KEYS_PER_SOURCE;
 /// The window during a long backfill, and therefore the most events in one of its pages.
 const PAGE_EVENTS: usize = 8;
 
-/// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs a reliable order column.
+/// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs
+/// a reliable order column.
 pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     // The values of a sequence with a `CACHE` do not follow the insertion order.
     let table = walk.pick_table(|it| it.shape.seq && !it.has_cached_sequence);
@@ -49,10 +54,12 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.record_exposure(relay, all_tables, Exposure::TableRead);
     let event_count = 15 * PAGE_EVENTS;
     walk.write_to(table, Kind::Plain, event_count)?;
-    // Retire all keys that are in use. The walk writes to `KEYS_PER_SOURCE` keys, whose numbers start at `retired_keys`.
+    // Retire all keys that are in use. The walk writes to `KEYS_PER_SOURCE` keys, whose numbers
+    // start at `retired_keys`.
     walk.retired_keys += KEYS_PER_SOURCE;
 
-    // Slow the backfill down through the proxy in front of its sink, and stop it after about three of its fifteen pages.
+    // Slow the backfill down through the proxy in front of its sink, and stop it after about three
+    // of its fifteen pages.
     let sink = walk.relays[relay].sink;
     walk.relays[relay].window = Some(PAGE_EVENTS);
     walk.link_proxy(sink).slow_down(Duration::from_millis(30));
@@ -69,12 +76,13 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Makes a webhook reject an event and fail its dead letter, which is then parked. Once the webhook accepts both again,
-/// the event must arrive only as a dead letter.
+/// Makes a webhook reject an event and fail its dead letter, which is then parked. Once the webhook
+/// accepts both again, the event must arrive only as a dead letter.
 pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let table = walk.pick_any_table();
-    // The action needs a webhook sink and a table. It also needs a single relay, because the changed route is not specific to one relay.
+    // The action needs a webhook sink and a table. It also needs a single relay, because the
+    // changed route is not specific to one relay.
     if walk.destinations[sink].webhook_server().is_none()
         || table.is_none()
         || walk.live_relays().len() > 1
@@ -82,8 +90,8 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    // The first settle point delivers the poison events of earlier actions, which would otherwise become dead letters too.
-    // The second one deploys the route with the dead-letter path.
+    // The first settle point delivers the poison events of earlier actions, which would otherwise
+    // become dead letters too. The second one deploys the route with the dead-letter path.
     walk.run_settle_point()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
     walk.run_settle_point()?;
@@ -115,7 +123,8 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Starts a resend of all events. Its rate makes it last about 3 s, so that the next actions interrupt it.
+/// Starts a resend of all events. Its rate makes it last about 3 s, so that the next actions
+/// interrupt it.
 pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
     // The rate is in events per second.
     let rate = (walk.events.len() / 3).max(10).to_string();
@@ -138,7 +147,8 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.relays[relay].kill_instances();
     }
 
-    // Check the keys that earlier resends have listed as incomplete now, because the cancellation can overwrite their entries.
+    // Check the keys that earlier resends have listed as incomplete now, because the cancellation
+    // can overwrite their entries.
     walk.check_incomplete_lists()?;
     walk.relays[relay].incomplete.record_disturbance(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];
@@ -147,7 +157,8 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.run_interruptible_command(relay, &command[..argument_count])
 }
 
-/// Makes a webhook reject the resend of a key's newest event. The key must be listed as incomplete until it is repaired.
+/// Makes a webhook reject the resend of a key's newest event. The key must be listed as incomplete
+/// until it is repaired.
 pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let table = walk.pick_table(|it| it.shape.seq);

@@ -1,15 +1,17 @@
-//! Defines chaos actions for scheduled events, which the relays move from a schedule table to the first outbox table.
+//! Defines chaos actions for scheduled events, which the relays move from a schedule table to the
+//! first outbox table.
 //!
-//! An event is first scheduled for the next day, and counts as uncommitted. It must be delivered once an action gives
-//! it a due time within the walk, and must never be delivered once it is cancelled.
+//! An event is first scheduled for the next day, and counts as uncommitted. It must be delivered
+//! once an action gives it a due time within the walk, and must never be delivered once it is
+//! cancelled.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped.
 //!
-//! An event's *number* is its index in `Walk::events`, and its *obligations* say which relays must deliver it.
-//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change. Each event has an event type of
-//! its own, which therefore identifies its row.
+//! An event's *number* is its index in `Walk::events`, and its *obligations* say which relays must
+//! deliver it. `Walk::scheduled` has the numbers of the scheduled events that actions may still
+//! change. Each event has an event type of its own, which therefore identifies its row.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,13 +32,15 @@ pub const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_events";
 const REPORTED_RELAY: usize = 0;
 
 impl Walk<'_> {
-    /// Returns whether the relays have a schedule table. They have none if the walk also runs an earlier release (`old_binary`).
+    /// Returns whether the relays have a schedule table. They have none if the walk also runs an
+    /// earlier release (`old_binary`).
     pub fn has_schedule(&self) -> bool {
         self.options.old_binary.is_none()
     }
 
-    /// Drops the column `note` from the schedule table, and retries after a lock timeout. `note` is a spare column of the outbox, whose
-    /// type other actions change. They leave the schedule table alone, so its copy of the column would no longer match.
+    /// Drops the column `note` from the schedule table, and retries after a lock timeout. `note` is
+    /// a spare column of the outbox, whose type other actions change. They leave the schedule
+    /// table alone, so its copy of the column would no longer match.
     pub fn prepare_schedule(&mut self) -> Result {
         while self.has_schedule()
             && !self.execute_unless_locked(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP note"))?
@@ -56,8 +60,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Waits until the schedule table is empty. This detects a row that is moved twice, because the second move would
-    /// violate the outbox's primary key and leave the row behind.
+    /// Waits until the schedule table is empty. This detects a row that is moved twice, because the
+    /// second move would violate the outbox's primary key and leave the row behind.
     pub fn await_empty_schedule(&mut self) -> Result {
         let began = Instant::now();
         let sql = format!("SELECT event_type, error FROM {SCHEDULE_TABLE}");
@@ -81,7 +85,8 @@ impl Walk<'_> {
         Ok(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])).collect())
     }
 
-    /// Tries to make an event due after a delay. From the first success, the relays must deliver it.
+    /// Tries to make an event due after a delay. From the first success, the relays must deliver
+    /// it.
     fn set_due_in_ms(&mut self, number: usize, milliseconds: u64) -> Result {
         let due = OffsetDateTime::now_utc() + Duration::from_millis(milliseconds);
         let update =
@@ -92,19 +97,21 @@ impl Walk<'_> {
 
         let previous_due = self.events[number].due.replace(due);
         if previous_due.is_none() {
-            // The event now counts as committed, which gives every relay the obligation to deliver it.
+            // The event now counts as committed, which gives every relay the obligation to deliver
+            // it.
             self.record_commit(&[number]);
         }
         Ok(())
     }
 
-    /// Runs an UPDATE or DELETE on the event's row in the schedule table, and returns whether it affected that row.
-    /// Fails if the row has left before its time.
+    /// Runs an UPDATE or DELETE on the event's row in the schedule table, and returns whether it
+    /// affected that row. Fails if the row has left before its time.
     fn change_scheduled(&mut self, number: usize, statement: &str) -> Result<bool> {
         let event_type = self.events[number].event_type();
         let sql = format!("{statement} WHERE event_type = '{event_type}' RETURNING 1");
         let is_changed = match self.sql.rows(&sql) {
-            // A relay locks the row while it moves it, which can take longer than the lock timeout of the walk's SQL session.
+            // A relay locks the row while it moves it, which can take longer than the lock timeout
+            // of the walk's SQL session.
             Err(error) if error.to_string().contains(crate::postgres::LOCK_TIMEOUT) => {
                 return Ok(false);
             }
@@ -116,7 +123,8 @@ impl Walk<'_> {
         let is_not_due_yet =
             self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due);
         if !is_changed && is_not_due_yet {
-            // `fail_if_any` fails for any nonempty list of (relay, event) pairs, and adds the events' histories to the error.
+            // `fail_if_any` fails for any nonempty list of (relay, event) pairs, and adds the
+            // events' histories to the error.
             self.fail_if_any(
                 "early: a row left the schedule before its time",
                 &[(REPORTED_RELAY, number)],
@@ -137,7 +145,8 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
     for _ in 0..6 {
         walk.append(&mut batch, first_table, Kind::Scheduled);
     }
-    // The batch is empty if a fault has made the table unavailable. `run_as_application` returns false after a lock timeout.
+    // The batch is empty if a fault has made the table unavailable. `run_as_application` returns
+    // false after a lock timeout.
     if batch.events.is_empty() || !walk.run_as_application(&batch.sql)? {
         return Ok(false);
     }
@@ -175,7 +184,8 @@ pub fn cancel(walk: &mut Walk, _: usize) -> Result<bool> {
             )?;
         }
         walk.scheduled.retain(|it| *it != number);
-        // From now on, the checks treat the event like one that was rolled back, which no relay may deliver.
+        // From now on, the checks treat the event like one that was rolled back, which no relay may
+        // deliver.
         walk.events[number].outcome = Outcome::Uncommitted;
         walk.events[number].obligations.clear();
     }

@@ -1,7 +1,8 @@
-//! Defines chaos actions that register new versions of an Avro schema, and that take its registry down.
+//! Defines chaos actions that register new versions of an Avro schema, and that take its registry
+//! down.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible.
 
 use rand::Rng;
 use serde_json::{Value, json};
@@ -19,7 +20,8 @@ const MAX_VERSIONS: u32 = 6;
 /// This version has an encryption rule. The next one has the same schema without the rule.
 const ENCRYPTED_VERSION: u32 = 3;
 
-/// Registers a version whose only field is `f<number>`. Returns its schema ID, which equals `number`.
+/// Registers a version whose only field is `f<number>`. Returns its schema ID, which equals
+/// `number`.
 pub fn register_version(registry: &MockRegistry, number: u32) -> u32 {
     registry.register(SUBJECT, "AVRO", &schema_of_version(number))
 }
@@ -29,18 +31,20 @@ fn schema_of_version(number: u32) -> Value {
     json!({"type": "record", "name": "R", "fields": [field]})
 }
 
-/// Imitates a rolling deployment of the application, which writes events of a new version and of an earlier one.
-/// One deployment also adds an encryption rule, and removes it again.
+/// Imitates a rolling deployment of the application, which writes events of a new version and of an
+/// earlier one. One deployment also adds an encryption rule, and removes it again.
 pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let table = walk.pick_any_table();
-    // A walk that also runs an earlier release of pgoutbox (`old_binary`) has no routes with schemas.
+    // A walk that also runs an earlier release of pgoutbox (`old_binary`) has no routes with
+    // schemas.
     if table.is_none() || walk.options.old_binary.is_some() {
         return Ok(false);
     }
 
     let events_per_kind = 2;
     if walk.schema_versions + 1 == ENCRYPTED_VERSION {
-        // Only the encrypted version accepts these events so far, but the ledger expects them with the next version's ID.
+        // Only the encrypted version accepts these events so far, but the ledger expects them with
+        // the next version's ID.
         let next = ENCRYPTED_VERSION + 1;
         walk.schema_versions =
             walk.schema_registry.register_encrypted(SUBJECT, &schema_of_version(next));
@@ -61,15 +65,17 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
         version => version,
     };
     walk.log_detail(format!("versions {newest} and {earlier}"));
-    // A `Versioned` event matches only the given version of the schema. A `Plain` event takes a route without a schema.
+    // A `Versioned` event matches only the given version of the schema. A `Plain` event takes a
+    // route without a schema.
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
         walk.write_to(table, kind, events_per_kind)?;
     }
     Ok(true)
 }
 
-/// Runs [`evolve`] while the registry is down, and sometimes kills or freezes the relay too. The outage lasts either 0.5 s or 6 s.
-/// An event waits at most 5 s for the registry to answer, so the longer outage exceeds that limit.
+/// Runs [`evolve`] while the registry is down, and sometimes kills or freezes the relay too. The
+/// outage lasts either 0.5 s or 6 s. An event waits at most 5 s for the registry to answer, so the
+/// longer outage exceeds that limit.
 pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.schema_registry.set_down(true);
     let has_written = evolve(walk, relay)?;
@@ -80,7 +86,8 @@ pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
             1 => _ = processes::freeze(walk, relay)?,
             _ => {}
         }
-        // While the registry is still down, restart missing instances, and undo the earlier faults whose time is up.
+        // While the registry is still down, restart missing instances, and undo the earlier faults
+        // whose time is up.
         walk.let_relays_work()?;
     }
     walk.schema_registry.set_down(false);

@@ -1,9 +1,10 @@
 //! Defines chaos actions that write new rows with the serial IDs of delivered ones.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
-//! `execute_unless_locked` runs SQL, and returns false if a lock timeout or a deadlock prevented it.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped. A *tenant* is a table that matches
+//! the pattern `tenant_*.outbox`. `execute_unless_locked` runs SQL, and returns false if a lock
+//! timeout or a deadlock prevented it.
 
 use crate::Result;
 use crate::ledger::{Exposure, Kind};
@@ -22,7 +23,8 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
         ))? {
             return Ok(false);
         }
-        // The walk assigns the serial IDs itself, by counting the table's events from this point on.
+        // The walk assigns the serial IDs itself, by counting the table's events from this point
+        // on.
         walk.tables[table].events_before_creation_or_truncation = walk.events.len();
         let event_count = 3;
         // Commit ordinary events to this table. `None` would write logical messages instead.
@@ -32,8 +34,8 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Drops a tenant and creates another, whose rows have IDs that start at 1 again.
 pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // The table must have no partitions or inheritance children. After a crash, the slot could repeat the rows of a dropped partition
-    // or child, which halts the relay.
+    // The table must have no partitions or inheritance children. After a crash, the slot could
+    // repeat the rows of a dropped partition or child, which halts the relay.
     let suits = |table: &Table| {
         table.is_tenant()
             && table.shape.ids == IdKind::Serial
@@ -50,15 +52,16 @@ pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
         }
         let name = format!("{new}.outbox");
         walk.tables[table] = walk.build_table(table, name.clone(), walk.tables[table].shape)?;
-        // Write the table's first rows, and add the table to the publications before or after that. `Exposure::Gap` tells the walk's
-        // checks that the rows may miss the slot if the table is added late.
+        // Write the table's first rows, and add the table to the publications before or after that.
+        // `Exposure::Gap` tells the walk's checks that the rows may miss the slot if the
+        // table is added late.
         walk.publish_at_random_time(table, &name, Exposure::Gap)
     })
 }
 
-/// Delivers all events, stops the relay and lets `refill` write new rows. `pgoutbox trace` must then report those as
-/// not read, and not mistake them for the earlier events with their IDs. Returns the result of `refill`, which is whether it has
-/// written the rows.
+/// Delivers all events, stops the relay and lets `refill` write new rows. `pgoutbox trace` must
+/// then report those as not read, and not mistake them for the earlier events with their IDs.
+/// Returns the result of `refill`, which is whether it has written the rows.
 fn check_reused_ids(
     walk: &mut Walk,
     relay: usize,

@@ -1,8 +1,9 @@
 //! Defines chaos actions that drop replication slots or replace the PostgreSQL server.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. `Walk::write` commits a few random events. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
-//! `live_relays` lists the relays that have not been dropped, whether or not they are running.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. `Walk::write` commits a few random events.
+//! `execute_unless_locked` runs SQL, and returns false if a lock prevented it. `live_relays` lists
+//! the relays that have not been dropped, whether or not they are running.
 
 use rand::Rng;
 
@@ -21,14 +22,16 @@ impl Walk<'_> {
         });
     }
 
-    /// Creates a slot as a failover manager would. Returns false on failure, because the relay may have created it first.
+    /// Creates a slot as a failover manager would. Returns false on failure, because the relay may
+    /// have created it first.
     fn create_slot(&mut self, slot: &str) -> bool {
         let sql = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
         self.execute_unless_locked(&sql).unwrap_or(false)
     }
 
-    /// Calls `replace` to replace the server, which loses all slots, and then recreates some of the slots. The relays keep running, but
-    /// cannot reach PostgreSQL until that is done. Always returns true, which the caller uses as its action's result.
+    /// Calls `replace` to replace the server, which loses all slots, and then recreates some of the
+    /// slots. The relays keep running, but cannot reach PostgreSQL until that is done. Always
+    /// returns true, which the caller uses as its action's result.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
         let previous_slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
         // Stop all traffic between the relays and the server, and close their connections.
@@ -38,7 +41,8 @@ impl Walk<'_> {
         replace(&mut self.server)?;
         self.reconnect()?;
 
-        // Tell the checks that every table has a gap, and that events which existed only in a slot may be lost.
+        // Tell the checks that every table has a gap, and that events which existed only in a slot
+        // may be lost.
         for relay in self.live_relays() {
             self.record_slot_loss(relay);
         }
@@ -87,7 +91,8 @@ pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     try_drop_slot(walk, relay, &slot)
 }
 
-/// Replaces a slot with a new one of the same name, unless the creation would wait for an open transaction.
+/// Replaces a slot with a new one of the same name, unless the creation would wait for an open
+/// transaction.
 pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let would_wait = walk
         .has_fault(|fault| matches!(fault, Fault::Transaction { .. } | Fault::TableLock { .. }));
@@ -98,12 +103,15 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.create_standby()?;
-    // `scheduled` lists the events in the schedule table that later actions may reschedule or cancel. An event with a due time may still
-    // be delivered from the old primary, while its row remains in the standby's schedule table. After the failover, an action could then
-    // cancel an event that was already delivered. To prevent that, keep only the events without a due time in the list.
+    // `scheduled` lists the events in the schedule table that later actions may reschedule or
+    // cancel. An event with a due time may still be delivered from the old primary, while its
+    // row remains in the standby's schedule table. After the failover, an action could then
+    // cancel an event that was already delivered. To prevent that, keep only the events without a
+    // due time in the list.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
-    // The standby receives no further WAL, so the failover loses every event that is written from here on.
+    // The standby receives no further WAL, so the failover loses every event that is written from
+    // here on.
     let replicated_events = walk.events.len();
     for _ in 0..walk.rng.random_range(0..8) {
         walk.write()?;
@@ -117,7 +125,8 @@ pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.replace_server(|server| server.replace(standby)?.execute("SELECT pg_promote()"))
 }
 
-/// Dumps the database, and restores it into a cluster with either a new system identifier or the walk's initial one.
+/// Dumps the database, and restores it into a cluster with either a new system identifier or the
+/// walk's initial one.
 pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
     let version = walk.server.cluster.version;
     let target = if walk.rng.random_bool(0.4) {
@@ -125,8 +134,9 @@ pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
         Cluster::initdb(version)?
     } else {
         walk.log_detail("into a cluster with the template's system identifier");
-        // The test keeps one empty cluster per version as a template. The walk's first server is also a copy of a template, and all
-        // copies share their template's system identifier.
+        // The test keeps one empty cluster per version as a template. The walk's first server is
+        // also a copy of a template, and all copies share their template's system
+        // identifier.
         walk.templates.copy(version)?
     };
     walk.replace_server(|server| server.restore_into(target))

@@ -1,10 +1,12 @@
-//! Defines the chaos action that changes a relay's number of shards. All events must still arrive, and in order.
+//! Defines the chaos action that changes a relay's number of shards. All events must still arrive,
+//! and in order.
 //!
-//! The *switch* is the moment at which `pgoutbox reshard` hands the outbox over to the new set. A reshard is cancelled
-//! by running the command again with the original count.
+//! The *switch* is the moment at which `pgoutbox reshard` hands the outbox over to the new set. A
+//! reshard is cancelled by running the command again with the original count.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. `Walk::write` commits a few random events, and `Walk::totals` has the counters of the test's final report.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. `Walk::write` commits a few random events, and `Walk::totals`
+//! has the counters of the test's final report.
 
 use rand::Rng;
 use tokio::time::Instant;
@@ -21,7 +23,8 @@ const ROUNDS_WITH_KILLS: u64 = 3;
 const NO_WAIT_MS: u64 = 0;
 
 impl Walk<'_> {
-    /// Returns whether relays may have shards. They cannot with logical messages, or while the walk runs an earlier release.
+    /// Returns whether relays may have shards. They cannot with logical messages, or while the walk
+    /// runs an earlier release.
     pub fn may_shard(&self) -> bool {
         // A run can be limited to some groups of actions.
         let is_enabled = self.options.enabled_actions.iter().any(|action| action.group == "shards");
@@ -32,10 +35,11 @@ impl Walk<'_> {
         self.start_command(relay, &["reshard", "--to", &to.to_string()])
     }
 
-    /// If the relay has halted because a set of another size owns the outbox, makes the walk start that many shards from now on.
+    /// If the relay has halted because a set of another size owns the outbox, makes the walk start
+    /// that many shards from now on.
     ///
-    /// This matters for a cancellation that comes after the switch. The command then has to reshard back from the new set, and can
-    /// finish only while that set is running.
+    /// This matters for a cancellation that comes after the switch. The command then has to reshard
+    /// back from the new set, and can finish only while that set is running.
     fn adopt_reported_shard_count(&mut self, relay: usize) {
         let text = self.reported_problems(relay);
         // In the halted relay's message, the number of shards follows these words.
@@ -46,8 +50,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Repeats `reshard`, whose running process is `command`, until it succeeds. Each round of waiting also acts as an operator: it
-    /// restarts missing instances, applies the fixes that the relay prints, and retries parked events.
+    /// Repeats `reshard`, whose running process is `command`, until it succeeds. Each round of
+    /// waiting also acts as an operator: it restarts missing instances, applies the fixes that
+    /// the relay prints, and retries parked events.
     fn await_reshard(&mut self, relay: usize, to: u16, mut command: Instance) -> Result {
         let started = Instant::now();
         let mut round = 0;
@@ -89,10 +94,12 @@ impl Walk<'_> {
         self.write()?;
         let instances = &mut self.relays[relay].instances;
         instances.extract_if(.., |it| it.shard.count != to).for_each(Instance::terminate);
-        // Forget the last output of any instance that has exited, so that the walk does not apply an outdated fix from it.
+        // Forget the last output of any instance that has exited, so that the walk does not apply
+        // an outdated fix from it.
         self.relays[relay].exit_message.clear();
 
-        // The old set must have left no slot behind. The names of all of a relay's slots begin with `r<index>`.
+        // The old set must have left no slot behind. The names of all of a relay's slots begin with
+        // `r<index>`.
         let sql =
             format!("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^r{relay}'");
         let mut leaked = self.sql.rows(&sql)?.concat();
@@ -102,7 +109,8 @@ impl Walk<'_> {
     }
 }
 
-/// Changes the relay to a random other number of shards, while writing events and interrupting the command.
+/// Changes the relay to a random other number of shards, while writing events and interrupting the
+/// command.
 pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     let from = walk.relays[relay].shards;
     let others = Vec::from_iter((1..=MAX_SHARDS).filter(|&count| count != from));
@@ -121,7 +129,8 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.rng.random_bool(0.35) {
         walk.log_detail("start the new set early");
         walk.totals.add("reshards", "new set started early", 1);
-        // `start_missing_instances` starts the set of size `shards`. Restore that field afterwards, because the old set is still in charge.
+        // `start_missing_instances` starts the set of size `shards`. Restore that field afterwards,
+        // because the old set is still in charge.
         walk.relays[relay].shards = to;
         walk.start_missing_instances(relay)?;
         walk.relays[relay].shards = from;

@@ -1,9 +1,12 @@
-//! Defines chaos actions that keep a relay from storing its receipts, progress, parked events or audit results.
+//! Defines chaos actions that keep a relay from storing its receipts, progress, parked events or
+//! audit results.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. `Walk::write` commits a few random events, and an event's *number* is its index among all events of the walk.
-//! `execute_unless_locked` runs SQL, and returns false if a lock timeout or a deadlock prevented it.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. At a *settle point*, all faults end, the current configuration
+//! is deployed, and every event must be delivered or skipped. `Walk::write` commits a few random
+//! events, and an event's *number* is its index among all events of the walk.
+//! `execute_unless_locked` runs SQL, and returns false if a lock timeout or a deadlock prevented
+//! it.
 
 use rand::Rng;
 
@@ -13,14 +16,16 @@ use crate::ledger::Kind;
 use crate::relay::SHORT_WAIT_MILLISECONDS;
 use crate::walk::Walk;
 
-/// Cancels the relays' statements that wait for a table lock, and closes the idle connections of their stores, whose application name
-/// ends in `parking`. This only saves time: the statements would time out, and a relay closes such a connection itself after 5 s.
+/// Cancels the relays' statements that wait for a table lock, and closes the idle connections of
+/// their stores, whose application name ends in `parking`. This only saves time: the statements
+/// would time out, and a relay closes such a connection itself after 5 s.
 const FORCE_TIMEOUTS_SQL: &str = "\
 SELECT CASE WHEN wait_event_type = 'Lock' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
 FROM pg_stat_activity
 WHERE usename = 'relay' AND (wait_event = 'relation' OR state = 'idle' AND application_name LIKE '% parking')";
 
-/// Rejects the relays' new connections with the same SQLSTATE as at `max_connections`. Existing connections stay.
+/// Rejects the relays' new connections with the same SQLSTATE as at `max_connections`. Existing
+/// connections stay.
 pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.with_state_fault(relay, |walk| {
         walk.execute_unless_locked("ALTER ROLE relay CONNECTION LIMIT 0")?;
@@ -31,14 +36,15 @@ pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Changes the relays' password on the server, and only later in their password file.
 pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // If the walk has a PgBouncer, the relays that have never used WAL mode connect through it. It is configured without a password, so
-    // those relays could not log in after the rotation.
+    // If the walk has a PgBouncer, the relays that have never used WAL mode connect through it. It
+    // is configured without a password, so those relays could not log in after the rotation.
     if walk.pooler.is_some() && walk.relays.iter().any(|it| !it.dropped && it.has_only_polled) {
         return Ok(false);
     }
     let password = format!("password{}", walk.step);
     let rotated = walk.with_state_fault(relay, |walk| {
-        // The server normally trusts the relays. Make it check passwords, while the relays' file has a wrong one.
+        // The server normally trusts the relays. Make it check passwords, while the relays' file
+        // has a wrong one.
         walk.write_password_file("expired")?;
         walk.execute_unless_locked(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
         walk.server.authenticate_relay_by("scram-sha-256")?;
@@ -85,8 +91,8 @@ pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 impl Walk<'_> {
-    /// Reaches a settle point and then calls `fault`, which injects a fault, ends it, and returns whether it was possible.
-    /// Returns that result, after these checks:
+    /// Reaches a settle point and then calls `fault`, which injects a fault, ends it, and returns
+    /// whether it was possible. Returns that result, after these checks:
     ///
     /// - The audit reports no row as lacking its receipt.
     /// - A row that needed a receipt before the fault has not become exempt from the audit.
@@ -112,7 +118,8 @@ impl Walk<'_> {
             Some(&number) if self.needs_receipt(relay, number)? => Some(number),
             _ => None,
         };
-        // This setting limits the retry period of new instances to `SHORT_WAIT_MILLISECONDS`, so that they give up during the fault.
+        // This setting limits the retry period of new instances to `SHORT_WAIT_MILLISECONDS`, so
+        // that they give up during the fault.
         self.relays[relay].has_short_waits = outlasts_retries;
         self.start_missing_instances(relay)?;
         self.await_delivery()?;
@@ -140,8 +147,9 @@ impl Walk<'_> {
     }
 }
 
-/// Writes events while a fault lasts. Each of the ten rounds takes a quarter of the relay's shortened retry period, so the fault lasts
-/// 2.5 such periods. The last four rounds write nothing, because the relay must record its failed writes even if no further event arrives.
+/// Writes events while a fault lasts. Each of the ten rounds takes a quarter of the relay's
+/// shortened retry period, so the fault lasts 2.5 such periods. The last four rounds write nothing,
+/// because the relay must record its failed writes even if no further event arrives.
 fn write_during_fault(walk: &mut Walk) -> Result {
     for round in 0..10 {
         walk.sql.execute(FORCE_TIMEOUTS_SQL)?;
@@ -149,8 +157,9 @@ fn write_during_fault(walk: &mut Walk) -> Result {
             walk.write()?;
         }
         if round == 3 && walk.rng.random_bool(0.3) {
-            // Write an event that has no route in the current version (`generation`) of the configuration. The relay must park it, and so
-            // has to write to the parked table too.
+            // Write an event that has no route in the current version (`generation`) of the
+            // configuration. The relay must park it, and so has to write to the parked
+            // table too.
             let first_table = Some(0);
             let event_count = 1;
             walk.write_to(first_table, Kind::Unrouted(walk.generation), event_count)?;
@@ -160,8 +169,9 @@ fn write_during_fault(walk: &mut Walk) -> Result {
     Ok(())
 }
 
-/// Sometimes kills the relay, unless `pgoutbox.relay` is among the `unwritable` tables. A relay records in that table which receipts
-/// it has failed to store. If it cannot, a kill would lose that information, and the audit would rightly report those rows.
+/// Sometimes kills the relay, unless `pgoutbox.relay` is among the `unwritable` tables. A relay
+/// records in that table which receipts it has failed to store. If it cannot, a kill would lose
+/// that information, and the audit would rightly report those rows.
 fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
     if walk.rng.random_bool(0.3) && !unwritable.contains("pgoutbox.relay") {
         walk.log_detail("kill all instances");
@@ -169,7 +179,8 @@ fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
     }
 }
 
-/// Returns a random, comma-separated list of state tables, which usually includes the receipts, or `None` if it is empty.
+/// Returns a random, comma-separated list of state tables, which usually includes the receipts, or
+/// `None` if it is empty.
 fn pick_state_tables(walk: &mut Walk) -> Result<Option<String>> {
     let all =
         "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";

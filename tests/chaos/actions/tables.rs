@@ -1,14 +1,18 @@
-//! Defines chaos actions that change tables and publications, and the methods that create a walk's tables.
+//! Defines chaos actions that change tables and publications, and the methods that create a walk's
+//! tables.
 //!
-//! A table's `Shape` is the test's own description of it. It may have the column `xid`, with the writer's transaction ID, and
-//! the order column `seq`. `write_to` takes a table, a kind of event and a count. `keep_fault_active` leaves a fault in place, and
-//! makes the walk undo it a few steps later. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
+//! A table's `Shape` is the test's own description of it. It may have the column `xid`, with the
+//! writer's transaction ID, and the order column `seq`. `write_to` takes a table, a kind of event
+//! and a count. `keep_fault_active` leaves a fault in place, and makes the walk undo it a few steps
+//! later. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible. A *tenant* is a table that matches the pattern
+//! `tenant_*.outbox`.
 //!
-//! Some guarantees hold only for events that a relay streams from its slot. An *exposure* is a reason why a relay may get events in another
-//! way. `record_exposure` reports one to the walk's checks, for one table or for all (`None`):
+//! Some guarantees hold only for events that a relay streams from its slot. An *exposure* is a
+//! reason why a relay may get events in another way. `record_exposure` reports one to the walk's
+//! checks, for one table or for all (`None`):
 //!
 //! - `TableRead`: the slot has the events, but the relay may also backfill them from the table.
 //! - `Gap`: the slot misses the events, so they can only be read from the table.
@@ -85,7 +89,8 @@ impl Walk<'_> {
         Ok(table)
     }
 
-    /// Fills a table that no relay reads yet. With `shape.nulls`, the rows look as if they predated `xid` and `seq`.
+    /// Fills a table that no relay reads yet. With `shape.nulls`, the rows look as if they predated
+    /// `xid` and `seq`.
     pub fn write_existing_rows(&mut self, table: usize) -> Result {
         let first = self.events.len();
         let count = self.rng.random_range(0..8);
@@ -105,7 +110,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Adds `xid` and `seq` where polling needs them. Existing rows get a NULL `xid`. Returns false after a lock timeout.
+    /// Adds `xid` and `seq` where polling needs them. Existing rows get a NULL `xid`. Returns false
+    /// after a lock timeout.
     pub fn make_pollable(&mut self) -> Result<bool> {
         for table in 0..self.tables.len() {
             let Table { name, shape, .. } = &self.tables[table];
@@ -126,10 +132,12 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Writes the first rows of a new table, and adds it to the relays' publications before them, after them, or not at all.
+    /// Writes the first rows of a new table, and adds it to the relays' publications before them,
+    /// after them, or not at all.
     ///
-    /// `name` is either the tenant with the index `table`, or a new inheritance child of that table. `gap` is the exposure to record for
-    /// each relay whose publication misses rows. Always returns true, which the caller uses as its action's result.
+    /// `name` is either the tenant with the index `table`, or a new inheritance child of that
+    /// table. `gap` is the exposure to record for each relay whose publication misses rows.
+    /// Always returns true, which the caller uses as its action's result.
     pub fn publish_at_random_time(
         &mut self,
         table: usize,
@@ -157,8 +165,9 @@ impl Walk<'_> {
         }
 
         for relay in relays_with_table_list {
-            // A shard's publication needs a row filter, so the table must be added by `pgoutbox init`. If the walk does not run that
-            // command here, it does so later, when the relay prints the command as a fix.
+            // A shard's publication needs a row filter, so the table must be added by `pgoutbox
+            // init`. If the walk does not run that command here, it does so later, when
+            // the relay prints the command as a fix.
             if self.relays[relay].shards > 1 {
                 let is_early = !is_late && !self.relays[relay].polls;
                 let timeout_ms = 3000;
@@ -190,21 +199,23 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.tables.len() == MAX_TABLES {
         return Ok(false);
     }
-    // The new table must be pollable if a relay polls, or has not finished leaving polling mode. In both cases, that relay has the
-    // exposure `Gap` for all tables.
+    // The new table must be pollable if a relay polls, or has not finished leaving polling mode. In
+    // both cases, that relay has the exposure `Gap` for all tables.
     let all_tables = None;
     let must_be_pollable = walk
         .relays
         .iter()
         .any(|relay| !relay.dropped && relay.exposure(all_tables) == Some(Exposure::Gap));
-    // A walk that also runs an earlier release (`old_binary`) avoids the shapes on which that release loses events.
+    // A walk that also runs an earlier release (`old_binary`) avoids the shapes on which that
+    // release loses events.
     let shape = Shape::random(&mut walk.rng, must_be_pollable, walk.options.old_binary.is_some());
     let is_tenant = false;
     let table = walk.create_table(is_tenant, shape)?;
     walk.write_existing_rows(table)?;
 
     for relay in walk.live_relays() {
-        // Run `init` for the new table, and choose at random whether the relay must send or skip its existing rows.
+        // Run `init` for the new table, and choose at random whether the relay must send or skip
+        // its existing rows.
         let sends_existing = walk.rng.random();
         walk.init_new_tables(relay, &[table], sends_existing)?;
         walk.record_exposure(relay, Some(table), Exposure::TableRead);
@@ -257,7 +268,8 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
 
     walk.tables[table].name = name;
     walk.tables[table].events_before_rename = walk.events.len();
-    // A renamed tenant still matches its pattern. The relays ignore any other renamed table until they get the new configuration.
+    // A renamed tenant still matches its pattern. The relays ignore any other renamed table until
+    // they get the new configuration.
     let is_tenant = walk.tables[table].is_tenant();
     for relay in walk.live_relays() {
         walk.record_exposure(
@@ -269,7 +281,8 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if is_tenant { Ok(true) } else { walk.deploy_config_to_all() }
 }
 
-/// Alters or vacuums a table in a way that leaves its events unchanged. `note` is a spare column that exists for this purpose.
+/// Alters or vacuums a table in a way that leaves its events unchanged. `note` is a spare column
+/// that exists for this purpose.
 pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
@@ -285,7 +298,8 @@ pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.execute_unless_locked(&sql)
 }
 
-/// Recreates the column `xid`, which leaves it NULL in the existing rows. Later rows must not overtake undelivered ones.
+/// Recreates the column `xid`, which leaves it NULL in the existing rows. Later rows must not
+/// overtake undelivered ones.
 pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.xid) else { return Ok(false) };
     let name = &walk.tables[table].name;
@@ -297,7 +311,8 @@ pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(replaced)
 }
 
-/// Adds a partition or an inheritance child to a table with this layout, and returns that table's index on success.
+/// Adds a partition or an inheritance child to a table with this layout, and returns that table's
+/// index on success.
 fn create_child_table(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == layout) else { return Ok(None) };
     let created = walk.execute_unless_locked(&walk.tables[table].next_child_sql())?;
@@ -318,7 +333,8 @@ pub fn add_child(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.publish_at_random_time(table, &child, Exposure::ChildGap)
 }
 
-/// Changes a publication, writes events, and undoes the change either immediately or a few steps later.
+/// Changes a publication, writes events, and undoes the change either immediately or a few steps
+/// later.
 pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     // A publication has the name of its slot.
@@ -333,13 +349,14 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     };
 
-    // A new owner loses no events, but the relay may backfill because the publication has changed. The other changes cause a gap.
-    // An `affected_table` of `None` stands for all tables.
+    // A new owner loses no events, but the relay may backfill because the publication has changed.
+    // The other changes cause a gap. An `affected_table` of `None` stands for all tables.
     let (change, repair, affected_table, exposure) = match walk.rng.random_range(0..4) {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),
         _ => {
-            // The query has returned at most one value, which is empty for a table without a row filter.
+            // The query has returned at most one value, which is empty for a table without a row
+            // filter.
             let where_clause = filter.concat().concat();
             let repair = format!("ADD TABLE {name}{where_clause}");
             (format!("DROP TABLE {name}"), repair, Some(table), Exposure::Gap)
@@ -356,7 +373,8 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.record_exposure(relay, affected_table, exposure);
     walk.write_to(Some(table), Kind::Plain, 2)?;
 
-    // Half of the time, undo the change at once, so that the relay's periodic check of the publication is unlikely to see it in effect.
+    // Half of the time, undo the change at once, so that the relay's periodic check of the
+    // publication is unlikely to see it in effect.
     let postpones_repair: bool = walk.rng.random();
     let is_repaired = !postpones_repair && walk.execute_unless_locked(&repair).unwrap_or(false);
     if !is_repaired {

@@ -1,5 +1,5 @@
-//! Runs a trial (`run --url`) under the name of a relay that the chaos test has stopped. The trial must not consume that
-//! relay's events.
+//! Runs a trial (`run --url`) under the name of a relay that the chaos test has stopped. The trial
+//! must not consume that relay's events.
 //!
 //! A *walk* is one seeded run of random actions.
 
@@ -13,12 +13,15 @@ use crate::walk::Walk;
 /// Long enough for a trial to take a relay over and consume its events, if it were to do so.
 const TRIAL_MILLISECONDS: u64 = 1200;
 
-/// Lets a trial print the relay's events for a moment. The walk's later checks report any event that the relay then misses.
+/// Lets a trial print the relay's events for a moment. The walk's later checks report any event
+/// that the relay then misses.
 pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
-    // A relay stores its state in the row `<slot>/state`. Skip the trial if there is none, because it would then set up a new relay.
+    // A relay stores its state in the row `<slot>/state`. Skip the trial if there is none, because
+    // it would then set up a new relay.
     let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
-    // The trial is also left out if the walk uses an earlier release (`old_binary`) to test upgrades.
+    // The trial is also left out if the walk uses an earlier release (`old_binary`) to test
+    // upgrades.
     if walk.options.old_binary.is_some()
         || walk.sql.rows(&state_query).unwrap_or_default().is_empty()
     {
@@ -45,7 +48,8 @@ pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     if text.contains("panicked at") {
         return Err(format!("panic: {text}").into());
     }
-    // A trial that starts to read prints a summary with the label `reading`. Either outcome is valid, and is only counted for the report.
+    // A trial that starts to read prints a summary with the label `reading`. Either outcome is
+    // valid, and is only counted for the report.
     let result = if text.contains("reading  ") { "read" } else { "did not read" };
     walk.log_detail(format!("a trial {result}"));
     walk.totals.add("commands", format!("trial {result}"), 1);

@@ -1,11 +1,11 @@
 //! Defines chaos actions for application transactions other than plain inserts.
 //!
-//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and
+//! returns whether it was possible.
 //!
-//! A [`Batch`] has uncommitted SQL, and the numbers of the events that it writes. `execute_unless_locked` returns false after
-//! a lock timeout or a deadlock. `run_as_application` uses the database's default isolation level, and returns whether the
-//! SQL succeeded.
+//! A [`Batch`] has uncommitted SQL, and the numbers of the events that it writes.
+//! `execute_unless_locked` returns false after a lock timeout or a deadlock. `run_as_application`
+//! uses the database's default isolation level, and returns whether the SQL succeeded.
 
 use rand::Rng;
 
@@ -16,7 +16,8 @@ use crate::ledger::Kind;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-/// Runs a batch in a transaction that stays open for a few steps, and then usually commits. Returns whether it ran.
+/// Runs a batch in a transaction that stays open for a few steps, and then usually commits. Returns
+/// whether it ran.
 pub fn leave_transaction_open(walk: &mut Walk, Batch { sql, events }: Batch) -> Result<bool> {
     let session = walk.server.connect()?;
     if sql.is_empty() || !session.execute_unless_locked(&format!("BEGIN; {sql}"))? {
@@ -24,7 +25,8 @@ pub fn leave_transaction_open(walk: &mut Walk, Batch { sql, events }: Batch) -> 
     }
     walk.log_detail(format!("events {events:?}"));
     let commits = walk.rng.random_bool(0.85);
-    // The walk treats the open transaction as a fault, which it ends after one to four steps with a commit or a rollback.
+    // The walk treats the open transaction as a fault, which it ends after one to four steps with a
+    // commit or a rollback.
     walk.keep_fault_active(Fault::Transaction { session, events, commits });
     Ok(true)
 }
@@ -50,8 +52,9 @@ pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(written)
 }
 
-/// Reads the outbox and then writes to it, in one transaction. If the database's default isolation level is SERIALIZABLE, a relay that
-/// wrongly inherits that level can cause a serialization failure here, which fails the walk.
+/// Reads the outbox and then writes to it, in one transaction. If the database's default isolation
+/// level is SERIALIZABLE, a relay that wrongly inherits that level can cause a serialization
+/// failure here, which fails the walk.
 pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let read = format!("BEGIN; SELECT count(*) FROM {}", walk.tables[table].name);
@@ -76,7 +79,8 @@ fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
     let recent = Vec::from_iter(walk.events_in_table(table).ok()?.into_iter().rev().take(8));
     let first = walk.pick(&recent)?;
     let second = walk.pick(&recent)?;
-    // The walk numbers its events in the order in which it writes them, and gives each the type `<prefix>-<number>`.
+    // The walk numbers its events in the order in which it writes them, and gives each the type
+    // `<prefix>-<number>`.
     Some((walk.tables[table].name.clone(), format!("event_type ~ '-({first}|{second})$'")))
 }
 

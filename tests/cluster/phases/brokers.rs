@@ -2,9 +2,11 @@
 //!
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
 //! `brokers.kill(count)` and `brokers.restart(count)` act on the first `count` nodes.
-//! A `Deployment` has an active and a standby relay instance, and a writer that keeps inserting events. The `expect_*` functions record a
-//! failure and let the test continue. `expect_within` then returns `None`, and `expect_throughout` repeats its check until a given time.
-//! `expect_delivery` waits for new events to arrive, and its text only describes the situation in a failure message.
+//! A `Deployment` has an active and a standby relay instance, and a writer that keeps inserting
+//! events. The `expect_*` functions record a failure and let the test continue. `expect_within`
+//! then returns `None`, and `expect_throughout` repeats its check until a given time.
+//! `expect_delivery` waits for new events to arrive, and its text only describes the situation in a
+//! failure message.
 
 use std::fs;
 use std::time::Duration;
@@ -20,8 +22,9 @@ use crate::report::{
 };
 use crate::server::log_path;
 
-/// A relay parks the events of a single unavailable destination after a period of retries. The outage lasts longer than that period, to
-/// prove that the relay parks nothing when the whole cluster is unavailable.
+/// A relay parks the events of a single unavailable destination after a period of retries. The
+/// outage lasts longer than that period, to prove that the relay parks nothing when the whole
+/// cluster is unavailable.
 const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(35);
 
 /// Delivery must continue while one node is down.
@@ -33,7 +36,8 @@ pub fn lose_one(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> 
     deployment.check_health_and_deliveries()
 }
 
-/// Without a quorum, the relay must report `blocked`, raise an alert and park nothing. It must resume afterwards.
+/// Without a quorum, the relay must report `blocked`, raise an alert and park nothing. It must
+/// resume afterwards.
 pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
     let active = wait_until("a streaming relay", 30, || deployment.active_relay_index())?;
     let relay = &deployment.relays[active];
@@ -66,7 +70,8 @@ pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> 
     deployment.check_health_and_deliveries()
 }
 
-/// Fails if an endpoint, a command or the log from the byte offset `log_start` on suggests `parked skip`.
+/// Fails if an endpoint, a command or the log from the byte offset `log_start` on suggests `parked
+/// skip`.
 fn never_suggests_skipping(relay: &Relay, log_start: usize) -> Result {
     let mut texts = Vec::new();
     for path in ["/status", "/readyz", "/alerts"] {

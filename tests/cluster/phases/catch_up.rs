@@ -1,12 +1,15 @@
-//! Tests a PostgreSQL failover during a *catch-up*, in which the relay delivers the events parked in a broker outage.
+//! Tests a PostgreSQL failover during a *catch-up*, in which the relay delivers the events parked
+//! in a broker outage.
 //!
-//! The test kills two of three brokers, writes a backlog, and exceeds the WAL budget so that the backlog is parked.
-//! It restarts the brokers, and kills the primary when part of the backlog is delivered. No event may be lost or reordered.
-//! The numeric arguments of the functions that wait for a condition are timeouts in seconds. `wait_until` returns an error if it times
-//! out, whereas `expect_within` and `expect_now` record a failure and let the test continue.
+//! The test kills two of three brokers, writes a backlog, and exceeds the WAL budget so that the
+//! backlog is parked. It restarts the brokers, and kills the primary when part of the backlog is
+//! delivered. No event may be lost or reordered. The numeric arguments of the functions that wait
+//! for a condition are timeouts in seconds. `wait_until` returns an error if it times out, whereas
+//! `expect_within` and `expect_now` record a failure and let the test continue.
 //!
-//! The `Deployment` has the Patroni `cluster`, the `relays`, and a `destination` whose consumer records the deliveries.
-//! A background *writer* inserts numbered events throughout, and a *burst* makes it insert many in a row.
+//! The `Deployment` has the Patroni `cluster`, the `relays`, and a `destination` whose consumer
+//! records the deliveries. A background *writer* inserts numbered events throughout, and a *burst*
+//! makes it insert many in a row.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -25,19 +28,22 @@ use crate::report::{ensure, expect_now, expect_within, print_progress, wait_unti
 
 /// The size of the backlog, including the tenth that the writer rolls back.
 const BACKLOG_EVENTS: u64 = 6000;
-/// At this rate, the backlog's 5400 committed events take 36 s. Even a busy machine can then kill the primary before they are delivered.
+/// At this rate, the backlog's 5400 committed events take 36 s. Even a busy machine can then kill
+/// the primary before they are delivered.
 const MAX_EVENTS_PER_SECOND: u64 = 150;
 /// The failover must happen after this many events of the backlog are delivered.
 const MIN_EVENTS_DELIVERED: usize = 500;
 /// The failover must happen while this many events of the backlog are still parked.
 const MIN_EVENTS_LEFT: usize = 1000;
-/// How much WAL to write besides the events. Parking writes WAL too, and during an outage the relay limits that to a tenth of all WAL
-/// that is written. The resulting 8 MiB are enough to park about 11,000 events, which is twice the backlog.
+/// How much WAL to write besides the events. Parking writes WAL too, and during an outage the relay
+/// limits that to a tenth of all WAL that is written. The resulting 8 MiB are enough to park about
+/// 11,000 events, which is twice the backlog.
 const UNRELATED_WAL_MIB: usize = 80;
 
 /// The events that the writer's burst has committed during the outage.
 struct Backlog {
-    /// The numbers of the burst's events, including those that were rolled back. An event's payload is its number.
+    /// The numbers of the burst's events, including those that were rolled back. An event's
+    /// payload is its number.
     numbers: Range<u64>,
     committed_events: usize,
 }
@@ -55,12 +61,14 @@ impl Backlog {
     }
 
     fn parked_events(&self, deployment: &Deployment<'_>) -> Result<usize> {
-        // `IS TRUE` makes PostgreSQL hash the subquery. With stale statistics, a join could be quadratic.
+        // `IS TRUE` makes PostgreSQL hash the subquery. With stale statistics, a join could be
+        // quadratic.
         let is_parked = "(outbox.id::text IN (SELECT parked.id FROM pgoutbox.parked)) IS TRUE";
         count_rows(deployment, &self.numbers, is_parked)
     }
 
-    /// Succeeds if both the consumer and the primary show that some events are delivered, and that many are left.
+    /// Succeeds if both the consumer and the primary show that some events are delivered, and that
+    /// many are left.
     fn ensure_partly_delivered(&self, deployment: &Deployment<'_>) -> Result {
         let mut received = BTreeSet::from_iter(deployment.destination.deliveries.numbers());
         received.retain(|number| self.numbers.contains(number));
@@ -92,8 +100,9 @@ pub fn settings() -> Value {
 }
 
 pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
-    // Only a standby in `synchronized_standby_slots` is guaranteed to have the parked events. The setting stays empty
-    // on the standby itself, so that delivery does not wait for the old primary after the promotion.
+    // Only a standby in `synchronized_standby_slots` is guaranteed to have the parked events. The
+    // setting stays empty on the standby itself, so that delivery does not wait for the old
+    // primary after the promotion.
     let old_primary = deployment.cluster.primary;
     // Patroni names a standby's physical slot after its member.
     let standby_slot = deployment.cluster.standby().server.name.clone();
@@ -104,8 +113,9 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     brokers.kill(brokers_down);
     let backlog = park_backlog(deployment)?;
     brokers.restart(brokers_down)?;
-    // Replace the test's consumer, because it may have stalled in the outage and would then miss the middle of the catch-up.
-    // `new_consumer` starts one that reads all messages from the beginning, and is `None` if the destination does not allow that.
+    // Replace the test's consumer, because it may have stalled in the outage and would then miss
+    // the middle of the catch-up. `new_consumer` starts one that reads all messages from the
+    // beginning, and is `None` if the destination does not allow that.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.new_consumer {
         let (deliveries, consumer) = reread()?;
@@ -165,8 +175,8 @@ fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
     Ok(backlog)
 }
 
-/// Fails if any alert is firing. This includes `PgoutboxPublishErrors`, which the usual health check ignores because it keeps firing
-/// for a minute after a fault.
+/// Fails if any alert is firing. This includes `PgoutboxPublishErrors`, which the usual health
+/// check ignores because it keeps firing for a minute after a fault.
 fn ensure_no_alerts(deployment: &Deployment<'_>) -> Result {
     for relay in &deployment.relays {
         for severity in ["critical", "warning"] {

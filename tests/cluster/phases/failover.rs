@@ -1,13 +1,16 @@
-//! Tests planned and unplanned changes of the primary in a Patroni cluster of two members, while relays deliver events.
+//! Tests planned and unplanned changes of the primary in a Patroni cluster of two members, while
+//! relays deliver events.
 //!
-//! Each scenario leaves a healthy cluster for the next. The numeric arguments of the functions that wait for a condition
-//! are timeouts in seconds.
+//! Each scenario leaves a healthy cluster for the next. The numeric arguments of the functions that
+//! wait for a condition are timeouts in seconds.
 //!
-//! A `Deployment` has the cluster, two relays, a writer (`load`) and the destination. The `expect_*` functions record a
-//! failure and let the test continue. A member has at most one extra PostgreSQL setting, which `None` removes.
-//! `expect_within` returns `None` after a timeout. The Patroni cluster is named `shop`, and the relays' slot `orders`.
+//! A `Deployment` has the cluster, two relays, a writer (`load`) and the destination. The
+//! `expect_*` functions record a failure and let the test continue. A member has at most one extra
+//! PostgreSQL setting, which `None` removes. `expect_within` returns `None` after a timeout. The
+//! Patroni cluster is named `shop`, and the relays' slot `orders`.
 //!
-//! `ensure(condition, message)` and the `ensure_*` methods change nothing: they return an error unless their condition holds now.
+//! `ensure(condition, message)` and the `ensure_*` methods change nothing: they return an error
+//! unless their condition holds now.
 
 use std::time::Duration;
 
@@ -28,9 +31,11 @@ pub const STANDBY_SLOTS_SETTING: &str = "synchronized_standby_slots";
 const RESUME_GOAL_SECONDS: f64 = 5.0;
 const RESUME_GOAL_AFTER_FREEZE_SECONDS: f64 = 30.0;
 
-/// Switches over to the standby and back. In between, the relay must warn while the standby lacks the slot.
+/// Switches over to the standby and back. In between, the relay must warn while the standby lacks
+/// the slot.
 pub fn switchover(deployment: &mut Deployment<'_>) -> Result {
-    // The old primary becomes the standby. Turn off its slot synchronization until the test has seen the warnings about the missing slot.
+    // The old primary becomes the standby. Turn off its slot synchronization until the test has
+    // seen the warnings about the missing slot.
     let old_primary = deployment.cluster.primary;
     deployment.cluster.members[old_primary]
         .set_extra_setting(Some(("sync_replication_slots", "off")))?;
@@ -80,8 +85,8 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
     let promoted = wait_for_promotion(deployment, &promotion)?;
     report_resume_time(deployment, promoted, RESUME_GOAL_AFTER_FREEZE_SECONDS);
 
-    // A standby relay that hangs on the frozen server would still report `standby`. Kill the active relay, to prove that the standby
-    // relay can take over.
+    // A standby relay that hangs on the frozen server would still report `standby`. Kill the active
+    // relay, to prove that the standby relay can take over.
     if let Some(active) =
         expect_within("a streaming and a standby relay", 60, || deployment.active_relay_index())
     {
@@ -94,8 +99,9 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
     conclude_failover(deployment)
 }
 
-/// Stops a primary that its standby lists in `synchronized_standby_slots`. After the promotion, delivery must wait
-/// with a critical alert, and the fix that `pgoutbox check` prints must resume it.
+/// Stops a primary that its standby lists in `synchronized_standby_slots`. After the promotion,
+/// delivery must wait with a critical alert, and the fix that `pgoutbox check` prints must resume
+/// it.
 pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
     // The members are named n1 and n2, and each lists the other.
     for (member, peer) in deployment.cluster.members.iter_mut().zip(["n2", "n1"]) {
@@ -113,13 +119,14 @@ pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
     });
     let end = Instant::now() + Duration::from_secs(3);
     expect_throughout("delivery to wait for the stopped member", end, || {
-        // `first_event` is the first event that was written after the promotion. The result is an error as long as neither that event
-        // nor a later one has arrived.
+        // `first_event` is the first event that was written after the promotion. The result is an
+        // error as long as neither that event nor a later one has arrived.
         let delivery = deployment.destination.deliveries.first_arrival_from(promoted.first_event);
         ensure(delivery.is_err(), "an event arrived")
     });
 
-    // Take the fix that `pgoutbox check` prints about this setting, and carry it out on the new primary.
+    // Take the fix that `pgoutbox check` prints about this setting, and carry it out on the new
+    // primary.
     let fix = Fix::find(&deployment.relays[0], STANDBY_SLOTS_SETTING);
     match fix.and_then(|fix| fix.apply_to_primary_config(deployment.cluster, STANDBY_SLOTS_SETTING))
     {
@@ -147,8 +154,8 @@ fn switch_over(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()
 }
 
-/// Starts watching for the standby's promotion, at which the writer moves to that server. Returns the index of the current primary, and
-/// a handle for [`wait_for_promotion`].
+/// Starts watching for the standby's promotion, at which the writer moves to that server. Returns
+/// the index of the current primary, and a handle for [`wait_for_promotion`].
 pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     (
         deployment.cluster.primary,
@@ -156,7 +163,8 @@ pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     )
 }
 
-/// Waits until the watched standby is the primary. Returns the time of its promotion, and the first event that was written to it.
+/// Waits until the watched standby is the primary. Returns the time of its promotion, and the first
+/// event that was written to it.
 pub fn wait_for_promotion(
     deployment: &mut Deployment<'_>,
     promotion: &Promotion,
@@ -167,7 +175,8 @@ pub fn wait_for_promotion(
     Ok(promoted)
 }
 
-/// Prints the time to the first delivery of an event from the new primary. Missing the goal is not a failure.
+/// Prints the time to the first delivery of an event from the new primary. Missing the goal is not
+/// a failure.
 fn report_resume_time(deployment: &Deployment<'_>, promoted: Promoted, goal: f64) {
     let first = || deployment.destination.deliveries.first_arrival_from(promoted.first_event);
     if let Some(delivered) = expect_within("a delivery after the promotion", 120, first) {
@@ -179,8 +188,8 @@ fn report_resume_time(deployment: &Deployment<'_>, promoted: Promoted, goal: f64
     }
 }
 
-/// Checks the cluster, the relays and the deliveries after an unplanned failover. Replication is asynchronous, so this
-/// tolerates delivered events whose rows the database has lost.
+/// Checks the cluster, the relays and the deliveries after an unplanned failover. Replication is
+/// asynchronous, so this tolerates delivered events whose rows the database has lost.
 fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()?;
     expect_synchronized_slot(deployment)?;
@@ -188,9 +197,10 @@ fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.compare_deliveries().map(drop)
 }
 
-/// Expects the slot to be synchronized to the old primary, which is now the standby. That server still has the original slot, which
-/// blocks the synchronization until the relay drops it. If the relay does not, the test records a failure and drops the slot itself, so
-/// that later scenarios can run.
+/// Expects the slot to be synchronized to the old primary, which is now the standby. That server
+/// still has the original slot, which blocks the synchronization until the relay drops it. If the
+/// relay does not, the test records a failure and drops the slot itself, so that later scenarios
+/// can run.
 pub fn expect_synchronized_slot(deployment: &Deployment<'_>) -> Result {
     let cluster = &*deployment.cluster;
     if expect_within("a synchronized slot on the old primary", 45, || {
@@ -205,7 +215,8 @@ pub fn expect_synchronized_slot(deployment: &Deployment<'_>) -> Result {
     wait_until("a synchronized slot", 90, || cluster.ensure_slot_synchronized())
 }
 
-/// Returns whether `pgoutbox check` reports a problem with the synchronization of the relay's slot, `orders`.
+/// Returns whether `pgoutbox check` reports a problem with the synchronization of the relay's slot,
+/// `orders`.
 fn warns_about_slot(deployment: &Deployment<'_>) -> Result<bool> {
     let text =
         |problem: &serde_json::Value| format!("{} {}", problem["subject"], problem["message"]);

@@ -1,8 +1,10 @@
-//! Causes each problem for which `pgoutbox check` prints a Patroni fix, applies the fix, and expects it to work.
+//! Causes each problem for which `pgoutbox check` prints a Patroni fix, applies the fix, and
+//! expects it to work.
 //!
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
-//! A `Fix` wraps the text of a fix, and a `Load` writes events until it is dropped. The JSON arguments are additional
-//! settings for PostgreSQL or the relay. The Patroni cluster is named `shop`, its standby `n2`, and the slot `orders`.
+//! A `Fix` wraps the text of a fix, and a `Load` writes events until it is dropped. The JSON
+//! arguments are additional settings for PostgreSQL or the relay. The Patroni cluster is named
+//! `shop`, its standby `n2`, and the slot `orders`.
 
 use std::path::Path;
 
@@ -38,7 +40,8 @@ fn with_failover_slots(binary: &Path) -> Result {
 
     expect_fix_works(&relay, "sync_replication_slots", apply);
     expect_within("a synchronized slot", 60, || cluster.ensure_slot_synchronized());
-    // The next three findings are about `max_slot_wal_keep_size`, which is first unlimited, then too large, and then too small.
+    // The next three findings are about `max_slot_wal_keep_size`, which is first unlimited, then
+    // too large, and then too small.
     expect_fix_works(&relay, "is unlimited", apply);
     // The previous fix has set `max_slot_wal_keep_size` to 100GB, which exceeds the volume.
     expect_fix_works(&relay, "but the volume size is", apply);
@@ -59,12 +62,14 @@ fn with_failover_slots(binary: &Path) -> Result {
         apply(Fix(text.replace('…', "n2")))
     });
     let setting = "synchronized_standby_slots";
-    // This fix goes into the primary's own configuration, instead of the one that all members of the cluster share.
+    // This fix goes into the primary's own configuration, instead of the one that all members of
+    // the cluster share.
     expect_fix_works(&relay, setting, |fix| fix.apply_to_primary_config(&cluster, setting));
     Ok(())
 }
 
-/// Tests the fixes on the oldest supported version, which needs `wal_level: logical`, and where Patroni copies the slots.
+/// Tests the fixes on the oldest supported version, which needs `wal_level: logical`, and where
+/// Patroni copies the slots.
 fn without_failover_slots(binary: &Path) -> Result {
     let cluster = Patroni::start(&env_variable("POSTGRES_OLDEST_BIN")?, &json!({}))?;
     let mut relay = Relay::new("relay-fixes-oldest".to_owned(), binary, &cluster, json!({}))?;
@@ -74,7 +79,8 @@ fn without_failover_slots(binary: &Path) -> Result {
         if text.contains("patronictl restart") {
             return Ok(());
         }
-        // Otherwise the fix only says "Then restart the server", so the test does that once the new setting is pending.
+        // Otherwise the fix only says "Then restart the server", so the test does that once the new
+        // setting is pending.
         wait_until("a pending restart", 30, || {
             let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'wal_level'";
             ensure(cluster.sql(pending)? == "t", "there is none")
@@ -85,12 +91,14 @@ fn without_failover_slots(binary: &Path) -> Result {
     wait_until("`init` to succeed", 30, || relay.init(&cluster))?;
     relay.start()?;
     let _load = Load::start(cluster.primary().port);
-    // This fix declares the slot as a permanent logical slot in Patroni's configuration, so that Patroni copies it to the standby.
+    // This fix declares the slot as a permanent logical slot in Patroni's configuration, so that
+    // Patroni copies it to the standby.
     expect_fix_works(&relay, "slots.orders.type", |fix| fix.apply(&cluster));
     Ok(())
 }
 
-/// Expects a finding that contains `text`, passes its fix to `apply`, and expects the finding to disappear.
+/// Expects a finding that contains `text`, passes its fix to `apply`, and expects the finding to
+/// disappear.
 fn expect_fix_works(relay: &Relay, text: &str, apply: impl FnOnce(Fix) -> Result) {
     let Some(fix) =
         expect_within(&format!("a finding with \"{text}\""), 15, || Fix::find(relay, text))

@@ -1,5 +1,5 @@
-//! Tests that no command blocks the application's writes, makes them fail, or leaves a setting behind in a pooled SQL
-//! session. This is guarantee 15 in `docs/internals/guarantees.md`.
+//! Tests that no command blocks the application's writes, makes them fail, or leaves a setting
+//! behind in a pooled SQL session. This is guarantee 15 in `docs/internals/guarantees.md`.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -20,8 +20,9 @@ const OFFLINE_COMMANDS: [&str; 4] = ["alerts", "config", "help", "import"];
 const INSERT: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'happened')";
 
-/// Creates an outbox with two levels of partitions, which makes four tables. It has no primary key. One
-/// partition has an SQL keyword in its name, which the statements that `init` generates must handle.
+/// Creates an outbox with two levels of partitions, which makes four tables. It has no primary key.
+/// One partition has an SQL keyword in its name, which the statements that `init` generates must
+/// handle.
 const CREATE_OUTBOX: &str = "\
 CREATE TABLE outbox (
     id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, type text, payload jsonb,
@@ -30,13 +31,15 @@ CREATE TABLE \"other USING\" PARTITION OF outbox DEFAULT;
 CREATE TABLE orders PARTITION OF outbox FOR VALUES IN ('order') PARTITION BY LIST (type);
 CREATE TABLE happened PARTITION OF orders DEFAULT";
 
-/// Lists the settings that an SQL session has changed, except for those that PgBouncer restores for each client.
+/// Lists the settings that an SQL session has changed, except for those that PgBouncer restores for
+/// each client.
 const SESSION_SETTINGS: &str = "\
 SELECT string_agg(name, ', ') FROM pg_settings
 WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding')";
 
-/// How often [`Application::write_until`] looks for a waiting command before it commits its open transaction anyway. The limit is needed
-/// because a backfill waits for open transactions without requesting a lock, so `pg_locks` never shows its wait.
+/// How often [`Application::write_until`] looks for a waiting command before it commits its open
+/// transaction anyway. The limit is needed because a backfill waits for open transactions without
+/// requesting a lock, so `pg_locks` never shows its wait.
 const MAX_LOCK_CHECKS: u32 = 50;
 
 /// Simulates an application that keeps writing to the outbox while commands run.
@@ -53,8 +56,8 @@ async fn every_command_is_harmless(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "harmless").await;
     let name = database.name().to_owned();
-    // The relay's role has the database's name, and as a superuser it can run every command. A command that inherited SERIALIZABLE
-    // could make the application's transactions fail.
+    // The relay's role has the database's name, and as a superuser it can run every command. A
+    // command that inherited SERIALIZABLE could make the application's transactions fail.
     let defaults = format!(
         "ALTER ROLE {name} SUPERUSER; ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'"
     );
@@ -100,14 +103,16 @@ async fn every_command_is_harmless(server: Server) {
 }
 
 impl Application {
-    /// Starts a relay, runs each operating command beside it, and finally removes it with `pgoutbox drop`.
-    /// `source` is what the stored state calls the relay's mode: `tables` for polling, or `slot` for streaming.
+    /// Starts a relay, runs each operating command beside it, and finally removes it with `pgoutbox
+    /// drop`. `source` is what the stored state calls the relay's mode: `tables` for polling,
+    /// or `slot` for streaming.
     async fn run_relay_lifecycle(&mut self, settings: &Settings, source: &str) {
         let mut relay = Relay::start(settings);
         self.tested_commands.insert("run".to_owned());
         self.write_until(async || relay.state().await.as_deref() == Some("streaming")).await;
-        // The backfill is complete once the stored state names this source and has no pinned table. The state is in the row
-        // `<slot>/state`, which reuses two columns for JSON: `polled` has the source, and `resend` has the progress of each table.
+        // The backfill is complete once the stored state names this source and has no pinned table.
+        // The state is in the row `<slot>/state`, which reuses two columns for JSON:
+        // `polled` has the source, and `resend` has the progress of each table.
         let is_backfilled = format!(
             "SELECT 1 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb ->> 'source' = '{source}'
              AND NOT jsonb_path_exists(resend, '$.tables.*.pin')"
@@ -139,7 +144,8 @@ impl Application {
         self.run(&settings.clone().with_shards(2), "drop --force").await;
     }
 
-    /// Runs a command during the application's writes, and asserts that it succeeds and leaves no setting in the pool.
+    /// Runs a command during the application's writes, and asserts that it succeeds and leaves no
+    /// setting in the pool.
     async fn run(&mut self, settings: &Settings, line: &str) {
         self.tested_commands.extend(line.split(' ').next().map(str::to_owned));
         let mut command = Relay::start_command(settings, line, &[]);
@@ -148,7 +154,8 @@ impl Application {
         let may_fail = line == "resend --cancel";
         assert!(command.wait_exit().await.success() || may_fail, "{line}: {}", command.whole_log());
 
-        // Each client keeps its transaction open, so that together they inspect every server connection of the pool.
+        // Each client keeps its transaction open, so that together they inspect every server
+        // connection of the pool.
         let mut clients = Vec::new();
         for _ in 0..PrivatePooler::POOL_SIZE {
             let client = self.pool.connect(self.database.name()).await;
@@ -160,16 +167,18 @@ impl Application {
         }
     }
 
-    /// Repeatedly checks that the running command does not block writes, until `is_done` returns true.
+    /// Repeatedly checks that the running command does not block writes, until `is_done` returns
+    /// true.
     ///
-    /// Each round keeps a writing transaction open until the command waits for a lock. A second connection then inserts,
-    /// and would hit its `lock_timeout` if it had to queue behind the command for long.
+    /// Each round keeps a writing transaction open until the command waits for a lock. A second
+    /// connection then inserts, and would hit its `lock_timeout` if it had to queue behind the
+    /// command for long.
     async fn write_until(&self, mut is_done: impl AsyncFnMut() -> bool) {
         let long_transaction = self.database.connect().await;
         let mut has_ended = false;
         let find_lock_wait = "SELECT 1 FROM pg_locks WHERE NOT granted";
-        // A queued insert proceeds only once the command's lock request has timed out. Every second round therefore omits
-        // the insert, so that the command gets its lock.
+        // A queued insert proceeds only once the command's lock request has timed out. Every second
+        // round therefore omits the insert, so that the command gets its lock.
         let mut is_insert_round = false;
         while !has_ended {
             is_insert_round = !is_insert_round;
@@ -206,7 +215,8 @@ async fn init_warns_about_two_phase_commit(server: Server) {
     }
 }
 
-/// The existing publication publishes updates, so adding a table without a replica identity would make them fail.
+/// The existing publication publishes updates, so adding a table without a replica identity would
+/// make them fail.
 async fn init_publishes_no_table_whose_updates_would_fail(server: Server) {
     let database = Database::create(server, "keyless").await;
     let publication =

@@ -1,7 +1,7 @@
 //! Tests the *inbox*, a table with which a consumer handles each message only once.
 //!
-//! `pgoutbox init --inbox` creates it, and `pgoutbox.claim(consumer, message_id)` returns true for a new message. These
-//! tests also run the examples on the manual's page `docs/inbox.md`.
+//! `pgoutbox init --inbox` creates it, and `pgoutbox.claim(consumer, message_id)` returns true for
+//! a new message. These tests also run the examples on the manual's page `docs/inbox.md`.
 
 use std::process::{Command, Output};
 
@@ -32,10 +32,12 @@ fn init_inbox_command(arguments: &[&str]) -> Command {
     command
 }
 
-/// The service's role may not create the inbox, so the error names the command that an administrator must run.
+/// The service's role may not create the inbox, so the error names the command that an
+/// administrator must run.
 async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let database = Database::create(server, "inbox").await;
-    // The fixture's unprivileged relay role, which has the database's name, plays the consuming service.
+    // The fixture's unprivileged relay role, which has the database's name, plays the consuming
+    // service.
     let service_url = database.relay_url();
     let admin_url = database.admin_url();
     let Output { status, stderr, .. } =
@@ -45,7 +47,8 @@ async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let fix = format!("`pgoutbox init --inbox --url ADMIN --role {role}`");
     assert!(status.code() == Some(1) && error.contains(&fix), "{error}");
 
-    // Run the command twice, and then the script that `--print` gives, to show that both are idempotent.
+    // Run the command twice, and then the script that `--print` gives, to show that both are
+    // idempotent.
     let outputs = [0, 1].map(|_| create_inbox(&["--url", &admin_url, "--role", role]));
     assert!(outputs[0].starts_with("created") && outputs[1].starts_with("exists"), "{outputs:?}");
     let script = create_inbox(&["--print", "--role", role]);
@@ -72,8 +75,8 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     )
     .await;
 
-    // Each language's example has two SQL statements: one claims a message ID, and one adds an amount to an account. Run them twice, with
-    // the language as the message ID.
+    // Each language's example has two SQL statements: one claims a message ID, and one adds an
+    // amount to an account. Run them twice, with the language as the message ID.
     let page = read_repo_file("docs/inbox.md");
     for (n, language) in LANGUAGES.into_iter().enumerate() {
         let code = fenced_code_blocks(&page, language).concat();
@@ -89,7 +92,8 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
         assert_eq!(balance, (7 * (n + 1)).to_string(), "{language}");
     }
 
-    // This file has a copy of the Rust example, `handle`. Running it handles one more message, in addition to the one per language.
+    // This file has a copy of the Rust example, `handle`. Running it handles one more message, in
+    // addition to the one per language.
     let [code] = fenced_code_blocks(&page, "rust")[..] else { panic!("one block of Rust") };
     assert!(include_str!("inbox.rs").contains(code), "the page has other code than this file");
     let mut client = database.connect().await;
@@ -99,7 +103,8 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     let balance = sql.value("SELECT balance FROM account").await.unwrap();
     assert_eq!(balance, (7 * (LANGUAGES.len() + 1)).to_string());
 
-    // The manual's SQL blocks must run too. The lower bound on their number proves that the search has found them.
+    // The manual's SQL blocks must run too. The lower bound on their number proves that the search
+    // has found them.
     let sql_blocks = fenced_code_blocks(&page, "sql");
     assert!(sql_blocks.len() >= 4, "{sql_blocks:?}");
     for block in sql_blocks {
@@ -110,7 +115,8 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     assert_eq!(sql.value(count_duplicates).await.unwrap(), (LANGUAGES.len() + 1).to_string());
 }
 
-/// This is a verbatim copy of the manual's Rust example, which proves that the example compiles and runs.
+/// This is a verbatim copy of the manual's Rust example, which proves that the example compiles and
+/// runs.
 async fn handle(
     client: &mut Client,
     message_id: &str,
@@ -147,8 +153,9 @@ fn bind_parameters(statement: &str, values: &[&str]) -> String {
         .into_owned()
 }
 
-/// A consumer can receive an event before its row is visible: on the primary while the commit waits for a synchronous
-/// standby, and on a standby that lags. The manual has a query for each case that says whether the row is visible yet.
+/// A consumer can receive an event before its row is visible: on the primary while the commit waits
+/// for a synchronous standby, and on a standby that lags. The manual has a query for each case that
+/// says whether the row is visible yet.
 async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "early").await;
@@ -175,7 +182,8 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     wait_until("a commit to wait", async || (sql.value(waits).await? == "1").then_some(())).await;
     let visible = sql.value("SELECT count(*) FROM outbox").await.unwrap().parse::<usize>().unwrap();
-    // The relay prints the visible rows' events, and then that of the waiting commit, which is already in the WAL.
+    // The relay prints the visible rows' events, and then that of the waiting commit, which is
+    // already in the WAL.
     let event = relay.wait_printed(visible + 1).await.pop().unwrap();
     assert_eq!(visibility_and_row_count(sql, "the primary", &event).await, ["f", "0"]);
 
@@ -210,8 +218,9 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                       VALUES ('order', 'a', 'OrderPaid', '{}')";
 
-/// Runs the manual's visibility query for `event`. The manual has a Markdown table with one query per `server_kind`, in backticks and
-/// with the placeholders `$lsn` and `$xid`. Returns the result (`t` or `f`), and the number of visible outbox rows with the event's ID.
+/// Runs the manual's visibility query for `event`. The manual has a Markdown table with one query
+/// per `server_kind`, in backticks and with the placeholders `$lsn` and `$xid`. Returns the result
+/// (`t` or `f`), and the number of visible outbox rows with the event's ID.
 async fn visibility_and_row_count(
     sql: &Sql,
     server_kind: &str,

@@ -1,9 +1,12 @@
-//! Tests setting up, recovering and removing a relay on real servers, with `init`, `check`, `recover` and `drop`.
+//! Tests setting up, recovering and removing a relay on real servers, with `init`, `check`,
+//! `recover` and `drop`.
 //!
-//! The tests are in the submodules. This file has the functions that run those commands and inspect their output.
+//! The tests are in the submodules. This file has the functions that run those commands and inspect
+//! their output.
 //!
 //! - `leftovers` covers the privileges and objects that `drop` leaves behind.
-//! - `mistakes` covers the safeguards against operator mistakes, such as a command that is aimed at the wrong relay.
+//! - `mistakes` covers the safeguards against operator mistakes, such as a command that is aimed at
+//!   the wrong relay.
 //! - `migration` covers the SQL that `init` prints for an application's schema migration tool.
 //! - `refusal` covers the servers, roles and slots that the commands refuse as unsuitable.
 
@@ -31,7 +34,8 @@ mod tls;
 
 /// Configures a relay with a stdout sink, so that `check` reports only on the database.
 fn stdout_settings(database: &Database) -> Settings {
-    // `Settings::new` configures a Kafka sink for the given topics. That sink is replaced here, so the topics are never used.
+    // `Settings::new` configures a Kafka sink for the given topics. That sink is replaced here, so
+    // the topics are never used.
     Settings::new(database, &Topics::new(&kafka_brokers(), "setup"))
         .with("sinks", json!({"out": {"stdout": {}}}))
         .with("routes", json!([{"sink": "out"}]))
@@ -58,7 +62,8 @@ async fn run_command(settings: &Settings, name: &'static str, arguments: &[&str]
     CommandOutput { success: status.success(), stdout: text(stdout), stderr: text(stderr) }
 }
 
-/// Runs `pgoutbox init` as the administrator, asserts that it succeeds, and returns its standard output.
+/// Runs `pgoutbox init` as the administrator, asserts that it succeeds, and returns its standard
+/// output.
 pub(crate) async fn init(database: &Database, settings: &Settings, arguments: &[&str]) -> String {
     let url = database.admin_url();
     let mut all_arguments = vec!["--url", &url];
@@ -82,7 +87,8 @@ pub(crate) async fn check(settings: &Settings) -> CheckReport {
 }
 
 impl CheckReport {
-    /// Returns each finding of this severity as one line, which consists of its subject and its message.
+    /// Returns each finding of this severity as one line, which consists of its subject and its
+    /// message.
     pub(crate) fn findings(&self, severity: &str) -> Vec<String> {
         let has_severity = |finding: &&Value| finding["severity"] == severity;
         let text = |finding: &Value| {
@@ -95,7 +101,8 @@ impl CheckReport {
         self.0.iter().filter(has_severity).map(text).collect()
     }
 
-    /// Asserts that exactly one finding of this severity contains all of `words`, and returns its fix, which may be empty.
+    /// Asserts that exactly one finding of this severity contains all of `words`, and returns its
+    /// fix, which may be empty.
     #[track_caller]
     pub(crate) fn expect_finding_and_get_fix(&self, severity: &str, words: &[&str]) -> String {
         let matches = |finding: &&Value| {
@@ -109,12 +116,14 @@ impl CheckReport {
     }
 }
 
-/// Returns the parts of `fix` between backticks: the commands and statements that an operator would copy.
+/// Returns the parts of `fix` between backticks: the commands and statements that an operator would
+/// copy.
 fn code_spans(fix: &str) -> Vec<&str> {
     fix.split('`').skip(1).step_by(2).collect()
 }
 
-/// Counts the slots with the relay's slot name, which is the database's name. The result is `0` or `1` as text.
+/// Counts the slots with the relay's slot name, which is the database's name. The result is `0` or
+/// `1` as text.
 async fn relay_slot_count(database: &Database) -> Option<String> {
     let name = database.name();
     let query = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}'");

@@ -1,6 +1,7 @@
 //! Tests `pgoutbox verify`, which compares Kafka topics with the outbox tables.
 //!
-//! The tests are in the submodules. This file has the functions that run the command and summarize its report.
+//! The tests are in the submodules. This file has the functions that run the command and summarize
+//! its report.
 //!
 //! | Submodule | Subject |
 //! |---|---|
@@ -40,15 +41,17 @@ pub(crate) fn verify(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     (output.status.success(), report)
 }
 
-/// Runs `pgoutbox verify` without `--json`, and returns its standard output followed by its standard error.
+/// Runs `pgoutbox verify` without `--json`, and returns its standard output followed by its
+/// standard error.
 fn verify_as_text(settings: &Settings, arguments: &[&str]) -> String {
     let output = tokio::task::block_in_place(|| Relay::command(settings, "verify", arguments));
     [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap()).concat()
 }
 
-/// Returns the name and value of each nonzero count in `report`. The deviations come first (`copies` are duplicates),
-/// and then the reasons why events are legitimately absent from Kafka, such as `parked`.
-/// A key is `stale` if its last record is an old event, and a record is `unknown` if no row matches it.
+/// Returns the name and value of each nonzero count in `report`. The deviations come first
+/// (`copies` are duplicates), and then the reasons why events are legitimately absent from Kafka,
+/// such as `parked`. A key is `stale` if its last record is an old event, and a record is `unknown`
+/// if no row matches it.
 fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
     let deviations = ["missing", "out_of_order", "stale", "copies", "unknown"];
     let deviations = deviations.map(|kind| (kind, report[kind]["count"].as_u64().unwrap()));
@@ -57,14 +60,15 @@ fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
     deviations.into_iter().chain(absences).filter(|(_, count)| *count > 0).collect()
 }
 
-/// Edits the stored progress so that every existing row counts as processed, even while other tests have transactions open
-/// on the server. The relay must be stopped, or it would overwrite that progress.
+/// Edits the stored progress so that every existing row counts as processed, even while other tests
+/// have transactions open on the server. The relay must be stopped, or it would overwrite that
+/// progress.
 pub(crate) async fn record_all_rows_as_processed(database: &Database) {
-    // The row `<slot>/state` keeps the relay's progress as JSON in the column `polled`, even if the relay streams from the WAL.
-    // `own` is this statement's transaction ID. The update sets:
+    // The row `<slot>/state` keeps the relay's progress as JSON in the column `polled`, even if the
+    // relay streams from the WAL. `own` is this statement's transaction ID. The update sets:
     // - `at` and `position`, the time and the LSN of the progress, to the present;
-    // - `snapshot` and `horizon`, which say which transactions are processed, to include all those before `own`. The text `own:own:` is a
-    //   `pg_snapshot` with no open transaction;
+    // - `snapshot` and `horizon`, which say which transactions are processed, to include all those
+    //   before `own`. The text `own:own:` is a `pg_snapshot` with no open transaction;
     // - `epoch`, which must be the ID of the transaction that last wrote the row.
     let update = "
         UPDATE pgoutbox.relay SET epoch = own, polled = polled::jsonb || jsonb_build_object(

@@ -1,11 +1,13 @@
-//! Tests the audit of *stray* rows: rows in a partition or bucket where the relay does not look for them.
+//! Tests the audit of *stray* rows: rows in a partition or bucket where the relay does not look for
+//! them.
 //!
-//! A row's *offset* is its `timeuuid`, and its *bucket* should name that offset's minute. The relay reads partitions 0 to 3
-//! as the consumer group `billing`, and *sweeps* (rereads) each period later for rows that were inserted late.
-//! `OutboxRow::aged` takes an event number, a key number and an age in seconds. `OutboxRow::new` omits the age.
-//! `Fixture::without_group` creates the tables without running `init`. `wait_committed` waits until the group's stored
-//! offsets have passed a row. `resent_numbers` returns the numbers of all events that have been resent to Kafka so far.
-//! `with_short_waits` caps the relay's backoffs and periodic waits at 3 s.
+//! A row's *offset* is its `timeuuid`, and its *bucket* should name that offset's minute. The relay
+//! reads partitions 0 to 3 as the consumer group `billing`, and *sweeps* (rereads) each period
+//! later for rows that were inserted late. `OutboxRow::aged` takes an event number, a key number
+//! and an age in seconds. `OutboxRow::new` omits the age. `Fixture::without_group` creates the
+//! tables without running `init`. `wait_committed` waits until the group's stored offsets have
+//! passed a row. `resent_numbers` returns the numbers of all events that have been resent to Kafka
+//! so far. `with_short_waits` caps the relay's backoffs and periodic waits at 3 s.
 
 use serde_json::{Value, json};
 
@@ -28,8 +30,9 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     run_successfully(&fixture.settings, "init");
     let mut relay = Relay::streaming(&fixture.settings).await;
     relay.wait_status("a clean audit", |it| unread_bucket_count(it) == 0).await;
-    // Wait until the relay has finished sweeping the bucket of `old`, so that only the audit can find a row that is added there below.
-    // A dry run of `clean` shows this, because retention offers to delete a row only after its last sweep.
+    // Wait until the relay has finished sweeping the bucket of `old`, so that only the audit can
+    // find a row that is added there below. A dry run of `clean` shows this, because retention
+    // offers to delete a row only after its last sweep.
     crate::support::wait_until("the last sweep", async || {
         run_successfully(&fixture.settings, "clean --keep 1h --dry-run")
             .contains("1 row of")
@@ -37,8 +40,9 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     })
     .await;
 
-    // Four mistakes of a writer each cause a stray row. Event 2 has a negative partition, as Java's `hash % 4` can give. Event 3 has
-    // another bucket format, event 4 assumes more partitions, and event 6 has the bucket of a time zone that is five hours behind.
+    // Four mistakes of a writer each cause a stray row. Event 2 has a negative partition, as Java's
+    // `hash % 4` can give. Event 3 has another bucket format, event 4 assumes more partitions,
+    // and event 6 has the bucket of a time zone that is five hours behind.
     fixture.keyspace.insert(OutboxRow { partition: -3, ..OutboxRow::aged(2, 1, 240) }).await;
     fixture
         .keyspace
@@ -60,7 +64,8 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     assert_fails_with(&fixture.settings, "wait", &["4 buckets"]);
     assert_fails_with(&fixture.settings, "audit", &["4 rows", "partition -3"]);
 
-    // After a restart, the audit resends the four stray rows, and event 5 because it follows event 2 in its key.
+    // After a restart, the audit resends the four stray rows, and event 5 because it follows event
+    // 2 in its key.
     relay.terminate().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &last).await;
@@ -68,7 +73,8 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     assert_eq!(fixture.resent_numbers(), [2, 3, 4, 5, 6]);
     relay.wait_status("no unread bucket", |it| unread_bucket_count(it) == 0).await;
 
-    // A new row in a bucket that was already resent is found too. Accepting it clears the finding without sending it.
+    // A new row in a bucket that was already resent is found too. Accepting it clears the finding
+    // without sending it.
     fixture
         .keyspace
         .insert(OutboxRow { bucket: "other".into(), ..OutboxRow::aged(7, 2, 9000) })
@@ -90,7 +96,8 @@ async fn every_stray_bucket_reaches_its_shard() {
     });
     run_successfully(&shards[0], "init");
 
-    // These rows fill 60 stray buckets. Each of the partitions -1 to -30 gets a row that is 30 minutes old, and one that is 29.
+    // These rows fill 60 stray buckets. Each of the partitions -1 to -30 gets a row that is 30
+    // minutes old, and one that is 29.
     for n in 0..60_u32 {
         let partition = -1 - (n % 30).cast_signed();
         let age_minutes = u64::from(30 - n / 30);
@@ -121,13 +128,15 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
         .keyspace
         .insert(OutboxRow { bucket: consumed.bucket, ..OutboxRow::aged(2, 0, 3 * 3600) })
         .await;
-    // The next two rows are not inserted, and only provide offsets. They stand for the present, and for an earlier consumer of the
-    // group, which stopped 15 minutes ago in all four partitions. `init` *adopts* that consumer's offsets as the relay's start.
+    // The next two rows are not inserted, and only provide offsets. They stand for the present, and
+    // for an earlier consumer of the group, which stopped 15 minutes ago in all four
+    // partitions. `init` *adopts* that consumer's offsets as the relay's start.
     let present = OutboxRow::new(0, 0);
     fixture.keyspace.commit_offsets("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
     run_successfully(&fixture.settings, "init");
 
-    // Both rows precede the offsets that `init` has adopted, but `clean` must report that the audit holds event 2 back.
+    // Both rows precede the offsets that `init` has adopted, but `clean` must report that the audit
+    // holds event 2 back.
     assert_contains_all(
         &run_successfully(&fixture.settings, "clean --keep 5m"),
         &["1 row by the audit"],

@@ -1,11 +1,14 @@
-//! Tests the relay on private Cassandra clusters: with three replicas, with two data centers, and with logins and TLS.
+//! Tests the relay on private Cassandra clusters: with three replicas, with two data centers, and
+//! with logins and TLS.
 //!
-//! The relay is the consumer group `billing`. A *sweep* rereads a period later, to find rows that were inserted late.
-//! A row is built from an event number and a key number, and `$k` in CQL expands to the test's keyspace.
-//! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
+//! The relay is the consumer group `billing`. A *sweep* rereads a period later, to find rows that
+//! were inserted late. A row is built from an event number and a key number, and `$k` in CQL
+//! expands to the test's keyspace. `wait_while_progressing` repeats a probe until it returns `Ok`,
+//! and fails if its `Err` value stops changing.
 //!
-//! A `Fixture` has a keyspace, a Kafka topic with a `reader`, and the settings of a relay between them. A cluster's first node is in the
-//! data center `dc1`, and all nodes run without hinted handoff.
+//! A `Fixture` has a keyspace, a Kafka topic with a `reader`, and the settings of a relay between
+//! them. A cluster's first node is in the data center `dc1`, and all nodes run without hinted
+//! handoff.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -24,12 +27,13 @@ use crate::support::{
     wait_while_progressing,
 };
 
-/// Waits until `peers` other nodes have joined `node`, and then creates a keyspace and runs `init --create-table`.
-/// `replicas` gives the replication factor of each data center, in CQL.
+/// Waits until `peers` other nodes have joined `node`, and then creates a keyspace and runs `init
+/// --create-table`. `replicas` gives the replication factor of each data center, in CQL.
 async fn fixture_on_cluster(node: &PrivateCassandra, peers: i64, replicas: &str) -> Fixture {
     let system =
         Keyspace::connect(&node.address(), "dc1", "system".to_owned(), SessionBuilder::new()).await;
-    // Only the peers that have tokens are counted, because the others have not finished joining the ring.
+    // Only the peers that have tokens are counted, because the others have not finished joining the
+    // ring.
     wait_until("the other nodes to join", async || {
         system
             .rows::<(i64,)>("SELECT count(tokens) FROM system.peers_v2")
@@ -58,7 +62,8 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     let (_second, mut third) = tokio::join!(first.start_peer(2, "dc1"), first.start_peer(3, "dc1"));
     let peers = 2;
     let mut fixture = fixture_on_cluster(&first, peers, "'dc1': 3").await;
-    // An insert that waits for the killed node can complete after the relay has read past its offset. The sweep after 30 s finds that row.
+    // An insert that waits for the killed node can complete after the relay has read past its
+    // offset. The sweep after 30 s finds that row.
     let relay =
         Relay::streaming(&fixture.settings_with_source_option("sweeps", json!(["1s", "30s"])))
             .await;
@@ -136,7 +141,8 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 
     relay.kill();
     first.restart().await;
-    // Without hints or repair, `dc1` has none of the rows after its restart. The next relay connects to `dc1`, and must still find them.
+    // Without hints or repair, `dc1` has none of the rows after its restart. The next relay
+    // connects to `dc1`, and must still find them.
     let local = Keyspace::connect(
         &first.address(),
         "dc1",
@@ -155,7 +161,8 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
-    // Each `Certificates` is a CA with the given name, and a server certificate for the given host. The node starts with the first.
+    // Each `Certificates` is a CA with the given name, and a server certificate for the given host.
+    // The node starts with the first.
     let certificates = Certificates::new("tests", "127.0.0.1");
     let identity = certificates.pem_keystore();
     let other_certificates = Certificates::new("other", "127.0.0.1");
@@ -197,7 +204,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     );
     assert!(!text.contains("wrong-secret"));
 
-    // The role may not create tables, so the administrator runs the printed script, and later each printed `GRANT`.
+    // The role may not create tables, so the administrator runs the printed script, and later each
+    // printed `GRANT`.
     assert_fails_with(
         &fixture.settings,
         "init --create-table",
@@ -223,8 +231,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
             .contains("right-secret")
     );
 
-    // Replace the node's certificate and the relay's CA file with those of the other CA. To reconnect after the node's restart, the relay
-    // must read its CA file again.
+    // Replace the node's certificate and the relay's CA file with those of the other CA. To
+    // reconnect after the node's restart, the relay must read its CA file again.
     for (new, old) in [
         (other_certificates.pem_keystore(), identity),
         (other_certificates.ca_certificate(), certificates.ca_certificate()),
@@ -232,7 +240,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
         std::fs::write(old, std::fs::read(new).unwrap()).unwrap();
     }
     node.restart().await;
-    // The row is dated 10 s ahead, so that the relay does not read past its offset while the insert waits for the connection.
+    // The row is dated 10 s ahead, so that the relay does not read past its offset while the insert
+    // waits for the connection.
     wait_until("a new connection", async || {
         fixture
             .keyspace
@@ -243,8 +252,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     .await;
     fixture.assert_delivered(&[1, 2]);
 
-    // With a replication factor of 3 on a single node, `system_auth` has no quorum. The relay must treat that as an outage,
-    // and not as a missing permission.
+    // With a replication factor of 3 on a single node, `system_auth` has no quorum. The relay must
+    // treat that as an outage, and not as a missing permission.
     let remove_quorum = "ALTER KEYSPACE system_auth WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}";
     // Our own driver then waits for the schema to agree, which fails if it has to log in again.
     if let Err(error) = fixture.keyspace.try_run(remove_quorum).await {

@@ -1,9 +1,11 @@
-//! Tests what an operator sees with a Cassandra source: errors for wrong settings, monitoring, and the example configuration.
+//! Tests what an operator sees with a Cassandra source: errors for wrong settings, monitoring, and
+//! the example configuration.
 //!
-//! `Fixture::new` creates the tables and runs `init`. `settings_with_source_option` changes one key under `source.cassandra`.
-//! `assert_fails_with` runs a `pgoutbox` command, expects it to fail with all the given words, and returns its output.
-//! `OutboxRow::aged` takes an event number, a key number and an age in seconds.
-//! The node is in the data center `dc1`, and the rows' buckets are minutes in UTC, such as `2026-01-02T03:04`.
+//! `Fixture::new` creates the tables and runs `init`. `settings_with_source_option` changes one key
+//! under `source.cassandra`. `assert_fails_with` runs a `pgoutbox` command, expects it to fail with
+//! all the given words, and returns its output. `OutboxRow::aged` takes an event number, a key
+//! number and an age in seconds. The node is in the data center `dc1`, and the rows' buckets are
+//! minutes in UTC, such as `2026-01-02T03:04`.
 
 use regex::Regex;
 use serde_json::{Value, json};
@@ -21,7 +23,8 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
     run_successfully(&fixture.settings, "check");
 
     let closed_address = json!(format!("127.0.0.1:{}", free_port()));
-    // Each case is a setting, a wrong value for it, and the words that the error and its fix must contain.
+    // Each case is a setting, a wrong value for it, and the words that the error and its fix must
+    // contain.
     for (key, value, words) in [
         ("contact_points", closed_address, ["connecting to Cassandra", "nodetool status"]),
         ("datacenter", json!("eu"), ["no data center `eu`", "`dc1`"]),
@@ -72,18 +75,20 @@ fn postgresql_only_commands_fail_with_one_line() {
     }
 }
 
-/// The relay deliberately reads `delay` behind the present, here 20 minutes, which must not count as lag.
+/// The relay deliberately reads `delay` behind the present, here 20 minutes, which must not count
+/// as lag.
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
     let fixture = Fixture::new().await;
-    // The row is 30 minutes old, so the relay reads it despite the delay. No route matches its payload version 2, so it is parked and
-    // the alert `PgoutboxParked` fires.
+    // The row is 30 minutes old, so the relay reads it despite the delay. No route matches its
+    // payload version 2, so it is parked and the alert `PgoutboxParked` fires.
     fixture.keyspace.insert(OutboxRow { version: 2, ..OutboxRow::aged(1, 0, 1800) }).await;
     let settings = fixture
         .settings_with_source_option("delay", "20m")
         .with("routes.0.match.payload_version", "1");
     let mut relay = Relay::streaming(&settings).await;
-    // The lag would be at least 1200 s if it included the delay. The two limits below only need to be well under that.
+    // The lag would be at least 1200 s if it included the delay. The two limits below only need to
+    // be well under that.
     let is_current =
         |status: &Value| status["monitor"]["lag_seconds"].as_f64().is_some_and(|lag| lag < 60.0);
     let status = relay
@@ -123,7 +128,8 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_delivers_a_row() {
     let mut fixture = Fixture::for_keyspace(crate::support::Keyspace::create().await).await;
-    // Give the example the test's keyspace and the test's topic prefix, which is a topic name with an empty suffix.
+    // Give the example the test's keyspace and the test's topic prefix, which is a topic name with
+    // an empty suffix.
     let example = include_str!("../../../connectors/cassandra.yaml")
         .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
         .replace("outbox.event.", &fixture.topics.name(""));

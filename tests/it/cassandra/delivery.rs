@@ -1,17 +1,22 @@
-//! Tests the delivery of Cassandra rows to brokers: their routing, their order, and when their offsets are committed.
+//! Tests the delivery of Cassandra rows to brokers: their routing, their order, and when their
+//! offsets are committed.
 //!
-//! A row's *offset* is its `timeuuid`. The relay commits offsets to the table `consumer_lock`, as the group `billing`.
-//! A row is *late* if it is inserted after the relay has read past its offset. A *sweep* rereads a period to find such rows.
+//! A row's *offset* is its `timeuuid`. The relay commits offsets to the table `consumer_lock`, as
+//! the group `billing`. A row is *late* if it is inserted after the relay has read past its offset.
+//! A *sweep* rereads a period to find such rows.
 //!
-//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
-//! `$k` in CQL expands to the test's keyspace.
+//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged`
+//! adds an age in seconds. `$k` in CQL expands to the test's keyspace.
 //!
-//! The `Fixture` has a keyspace with the outbox tables, a Kafka topic with a `reader`, and the settings of a relay between
-//! them. `Fixture::new` also runs `init` for the group, which `without_group` leaves to the test.
+//! The `Fixture` has a keyspace with the outbox tables, a Kafka topic with a `reader`, and the
+//! settings of a relay between them. `Fixture::new` also runs `init` for the group, which
+//! `without_group` leaves to the test.
 //!
-//! Rows have the topic `orders`. Key number 2 gives the key `k2`, and a row's partition is its key number modulo 4. The Kafka sink is
-//! named `events`. The setting `sweeps` says how long after the first read each sweep runs, and `delay` how old a row must be before
-//! it is read. `fixture.insert` takes an event number and a key number, and `wait_committed` waits until a row's offset is committed.
+//! Rows have the topic `orders`. Key number 2 gives the key `k2`, and a row's partition is its key
+//! number modulo 4. The Kafka sink is named `events`. The setting `sweeps` says how long after the
+//! first read each sweep runs, and `delay` how old a row must be before it is read.
+//! `fixture.insert` takes an event number and a key number, and `wait_committed` waits until a
+//! row's offset is committed.
 
 use std::time::Duration;
 
@@ -24,7 +29,8 @@ use crate::support::{
     wait_until,
 };
 
-/// Creates a virtual host in which the queue `orders` receives everything that is published to [`EXCHANGE`].
+/// Creates a virtual host in which the queue `orders` receives everything that is published to
+/// [`EXCHANGE`].
 fn rabbit_with_orders_queue() -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "cassandra");
     rabbit.create_exchange(EXCHANGE, "topic", json!({}));
@@ -48,7 +54,8 @@ async fn rows_are_routed_by_version_and_header_to_both_brokers() {
         .with("routes", routes)
         .with("sinks.tasks.rabbitmq.url", rabbit.relay_url());
 
-    // Event 1 is dropped, and event 2 goes to RabbitMQ. Kafka gets the binary event 3 and the tombstone 4.
+    // Event 1 is dropped, and event 2 goes to RabbitMQ. Kafka gets the binary event 3 and the
+    // tombstone 4.
     fixture.keyspace.insert(OutboxRow { version: 0, ..OutboxRow::new(1, 0) }).await;
     fixture
         .keyspace
@@ -103,8 +110,9 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
     let mut relay = Relay::streaming(&settings).await;
     fixture.wait_committed("billing", &first).await;
 
-    // With the proxy frozen, the broker cannot acknowledge event 2. Wait until the relay has renewed its locks in `consumer_lock` three
-    // times, which gives it ample opportunity to commit offsets. All offsets must still precede event 2.
+    // With the proxy frozen, the broker cannot acknowledge event 2. Wait until the relay has
+    // renewed its locks in `consumer_lock` three times, which gives it ample opportunity to
+    // commit offsets. All offsets must still precede event 2.
     proxy.freeze();
     let row = fixture.insert(2, 0).await;
     relay
@@ -140,7 +148,8 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     let mut fixture = Fixture::new().await;
-    // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has its key, and event 3 only shares its partition.
+    // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has its key, and event 3 only
+    // shares its partition.
     let late = OutboxRow::aged(1, 0, 90);
     fixture.insert(2, 0).await;
     let last = fixture.insert(3, 4).await;
@@ -150,8 +159,9 @@ async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     let before = fixture.reader.read_to_end().len();
     fixture.keyspace.insert(late).await;
 
-    // This relay's sweeps are due within 2 s, so it sends event 1 and then repeats event 2. The lease is long so that it does not
-    // expire on a busy machine. That would start a new session, which could send both events again.
+    // This relay's sweeps are due within 2 s, so it sends event 1 and then repeats event 2. The
+    // lease is long so that it does not expire on a busy machine. That would start a new
+    // session, which could send both events again.
     let mut relay = Relay::streaming(
         &fixture
             .settings_with_source_option("sweeps", json!(["1s", "2s"]))
@@ -166,8 +176,9 @@ async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     assert_eq!(relay.metric("pgoutbox_late_events_total", &[]).await, Some(1.0));
 }
 
-/// With `buckets.pool`, writers spread rows over a fixed set of buckets instead of using one per minute. The relay must merge
-/// those buckets by offset, also in a table with custom column names, types and clustering order.
+/// With `buckets.pool`, writers spread rows over a fixed set of buckets instead of using one per
+/// minute. The relay must merge those buckets by offset, also in a table with custom column names,
+/// types and clustering order.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
     let mut fixture = Fixture::for_keyspace(Keyspace::create().await).await;
@@ -178,7 +189,8 @@ async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
     for n in 1..=30 {
         let age_seconds = u64::from(30 - n) * 50 * 60;
         let offset = OutboxRow::aged(n, 0, age_seconds).offset;
-        // The values are the topic, the partition, the bucket, the offset, the key, the payload and the headers as JSON.
+        // The values are the topic, the partition, the bucket, the offset, the key, the payload and
+        // the headers as JSON.
         let values = format!(r#"'orders', 1, {}, {offset}, 17, '{n}', '{{"n": {n}}}'"#, n % 3);
         fixture
             .keyspace
@@ -220,8 +232,8 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
     let mut fixture = Fixture::without_group().await;
     let start = time::OffsetDateTime::now_utc() - time::Duration::hours(3);
     for n in 0..300 {
-        // Three rows of different keys share each time. The first half is dense, so that a minute takes several pages,
-        // and the second half is spread over many minutes.
+        // Three rows of different keys share each time. The first half is dense, so that a minute
+        // takes several pages, and the second half is spread over many minutes.
         let step_seconds = if n < 150 { 1 } else { 70 };
         let time = start + time::Duration::seconds(i64::from(n / 3) * step_seconds);
         fixture.keyspace.insert(OutboxRow::at(n, n % 7, time)).await;
@@ -239,8 +251,8 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
     }
 }
 
-/// After the late event 1, the relay repeats event 2, so that their key ends with its newest event. JetStream must not drop
-/// that repetition as a duplicate.
+/// After the late event 1, the relay repeats event 2, so that their key ends with its newest event.
+/// JetStream must not drop that repetition as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
     let mut fixture = Fixture::new().await;
@@ -255,7 +267,8 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
         .with("sinks", json!({"out": {"nats": {"servers": server.url()}}}))
         .with("routes", json!([{"subject": "orders"}]));
 
-    // The first relay delivers event 2, and stops before any sweep. Event 1 is then inserted, for the second relay's sweep to find.
+    // The first relay delivers event 2, and stops before any sweep. Event 1 is then inserted, for
+    // the second relay's sweep to find.
     let late = OutboxRow::aged(1, 0, 90);
     let last = fixture.insert(2, 0).await;
     let mut relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1h")).await;

@@ -1,14 +1,17 @@
-//! Tests the relay on Cassandra tables that were in use before it: with tombstones, very old offsets, *stray* rows (in buckets
-//! that the relay does not read) and an offset column of type `uuid`.
+//! Tests the relay on Cassandra tables that were in use before it: with tombstones, very old
+//! offsets, *stray* rows (in buckets that the relay does not read) and an offset column of type
+//! `uuid`.
 //!
-//! A row's *offset* is a time-based UUID. Its *bucket* is that offset's minute, or a name from a fixed *pool*. Retention waits
-//! for the last *sweep*, which rereads a period for late rows, so these tests configure a single sweep after 1 s.
+//! A row's *offset* is a time-based UUID. Its *bucket* is that offset's minute, or a name from a
+//! fixed *pool*. Retention waits for the last *sweep*, which rereads a period for late rows, so
+//! these tests configure a single sweep after 1 s.
 //!
-//! `OutboxRow::aged` takes an event number, a key number and an age in seconds. The relay is the consumer group `billing`,
-//! and reads four partitions. `$k` in CQL expands to the test's keyspace.
-//! `OutboxRow::at` takes a time instead of the age, and `OutboxRow::new` uses the present. `Fixture::without_group` creates
-//! the tables, but does not run `init`. `clean_until` repeats `clean` until the given number of rows match a condition.
-//! `commit_offsets` takes one CQL expression for each partition's offset. All rows have the topic `orders`.
+//! `OutboxRow::aged` takes an event number, a key number and an age in seconds. The relay is the
+//! consumer group `billing`, and reads four partitions. `$k` in CQL expands to the test's keyspace.
+//! `OutboxRow::at` takes a time instead of the age, and `OutboxRow::new` uses the present.
+//! `Fixture::without_group` creates the tables, but does not run `init`. `clean_until` repeats
+//! `clean` until the given number of rows match a condition. `commit_offsets` takes one CQL
+//! expression for each partition's offset. All rows have the topic `orders`.
 
 use std::time::Duration;
 
@@ -22,8 +25,9 @@ use crate::support::{Keyspace, OutboxRow, Relay};
 /// The empty CQL condition, with which `clean_until` counts every row of the table.
 const ALL_ROWS: &str = "";
 
-/// Checks delivery, `resend` and retention on a table with a 30-year-old row, and a bucket in which a live row follows more
-/// tombstones than one read may cross. `pool_bucket` names the only bucket of a pool, and `None` selects minute buckets.
+/// Checks delivery, `resend` and retention on a table with a 30-year-old row, and a bucket in which
+/// a live row follows more tombstones than one read may cross. `pool_bucket` names the only bucket
+/// of a pool, and `None` selects minute buckets.
 async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>) {
     let mut fixture = Fixture::without_group().await;
     fixture.settings = fixture.settings_with_source_option("sweeps", "1s");
@@ -32,14 +36,16 @@ async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>)
     }
     let in_configured_bucket =
         |row: OutboxRow| OutboxRow { bucket: pool_bucket.map_or(row.bucket, str::to_owned), ..row };
-    // The tombstones are in the minute that began about 20 minutes ago. `row` builds an event of key 0, in partition 0, within that minute.
+    // The tombstones are in the minute that began about 20 minutes ago. `row` builds an event of
+    // key 0, in partition 0, within that minute.
     let start = (OffsetDateTime::now_utc() - Duration::from_secs(1200)).replace_second(0).unwrap();
     let row = |n, millis: u32| {
         in_configured_bucket(OutboxRow::at(n, 0, start + Duration::from_millis(millis.into())))
     };
 
-    // Each expired row leaves four tombstones, so a row count of 26% of the tombstone limit reaches 104% of it. These rows fill the first
-    // 52 seconds of the minute, and the live row follows at 55 seconds.
+    // Each expired row leaves four tombstones, so a row count of 26% of the tombstone limit reaches
+    // 104% of it. These rows fill the first 52 seconds of the minute, and the live row follows
+    // at 55 seconds.
     let count = fixture.keyspace.max_tombstones_per_read().await / 100 * 26;
     let expired = Vec::from_iter((0..count).map(|n| row(n, n * 52_000 / count)));
     fixture.keyspace.insert_expired(&expired).await;
@@ -93,7 +99,8 @@ async fn stray_rows_that_outlive_retention_stay_a_warning() {
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 1800)).await;
     run_successfully(&fixture.settings, "init");
     let _relay = Relay::streaming(&fixture.settings).await;
-    // Retention leaves only the two stray rows. `check` must still succeed, although no remaining bucket has the configured format.
+    // Retention leaves only the two stray rows. `check` must still succeed, although no remaining
+    // bucket has the configured format.
     fixture.clean_until(ALL_ROWS, 2).await;
     assert_contains_all(
         &run_successfully(&fixture.settings, "check"),
@@ -115,8 +122,8 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
         .await;
 
     let first = OutboxRow::aged(0, 0, 1200);
-    // These offsets differ only in their last byte. A `timeuuid` column compares it as signed, and would sort the last
-    // two first.
+    // These offsets differ only in their last byte. A `timeuuid` column compares it as signed, and
+    // would sort the last two first.
     let (time_bits, _) = first.offset.as_u64_pair();
     // The lower half of a standard UUID begins with the bits `10`.
     let variant_bit = 1 << 63;

@@ -1,9 +1,12 @@
-//! Provides the fixture of the Cassandra tests, and functions that run `pgoutbox` commands and check their output.
+//! Provides the fixture of the Cassandra tests, and functions that run `pgoutbox` commands and
+//! check their output.
 //!
-//! Each row's payload is its *event number*, and its *offset* is its `timeuuid`. A *group* is a consumer of the outbox that
-//! commits its offsets to the table `consumer_lock`. `$k` in CQL expands to the test's keyspace.
+//! Each row's payload is its *event number*, and its *offset* is its `timeuuid`. A *group* is a
+//! consumer of the outbox that commits its offsets to the table `consumer_lock`. `$k` in CQL
+//! expands to the test's keyspace.
 //!
-//! `wait_while_progressing` repeats its closure until that returns `Ok`, and panics if the `Err` value stops changing.
+//! `wait_while_progressing` repeats its closure until that returns `Ok`, and panics if the `Err`
+//! value stops changing.
 
 use std::collections::HashSet;
 
@@ -53,8 +56,8 @@ impl Fixture {
         }
     }
 
-    /// Returns the settings with `source.cassandra.<key>` changed, and with a new HTTP port, so that a relay with these
-    /// settings can run beside another.
+    /// Returns the settings with `source.cassandra.<key>` changed, and with a new HTTP port, so
+    /// that a relay with these settings can run beside another.
     pub(super) fn settings_with_source_option(
         &self,
         key: &str,
@@ -65,13 +68,14 @@ impl Fixture {
 
     /// Inserts event number `n` with the key `k<key>` and the current time.
     ///
-    /// Prefer to call this while no relay runs. A relay reads only `source.cassandra.delay` behind the present, so it could read past
-    /// the row's offset before a slow insert has completed.
+    /// Prefer to call this while no relay runs. A relay reads only `source.cassandra.delay` behind
+    /// the present, so it could read past the row's offset before a slow insert has completed.
     pub(super) async fn insert(&self, n: u32, key: u32) -> OutboxRow {
         self.keyspace.insert(OutboxRow::new(n, key)).await
     }
 
-    /// Waits for all of these event numbers, and asserts that exactly they arrived, in this order. Ignores duplicates.
+    /// Waits for all of these event numbers, and asserts that exactly they arrived, in this order.
+    /// Ignores duplicates.
     #[track_caller]
     pub(super) fn assert_delivered(&mut self, expected: &[u32]) {
         let records = self.reader.read_until(&format!("events {expected:?}"), |records| {
@@ -81,7 +85,8 @@ impl Fixture {
         assert_eq!(deduplicated_numbers(records), expected);
     }
 
-    /// Repeats `pgoutbox clean` until exactly `rows` rows match `condition`, which is a CQL `WHERE` clause or empty.
+    /// Repeats `pgoutbox clean` until exactly `rows` rows match `condition`, which is a CQL `WHERE`
+    /// clause or empty.
     pub(super) async fn clean_until(&self, condition: &str, rows: i64) {
         let query = format!("SELECT count(*) FROM $k.outbox_events {condition}");
         wait_while_progressing("retention", async || {
@@ -101,7 +106,8 @@ impl Fixture {
             .collect()
     }
 
-    /// Returns the group's committed offsets in partition order, with `None` for a partition without one.
+    /// Returns the group's committed offsets in partition order, with `None` for a partition
+    /// without one.
     pub(super) async fn offsets(&self, group: &str) -> Vec<Option<CqlTimeuuid>> {
         let query = format!(
             "SELECT partition_id, offset FROM $k.consumer_lock WHERE group_id = '{group}' ALLOW FILTERING"
@@ -139,7 +145,8 @@ pub(super) fn deduplicated_numbers(records: &[Record]) -> Vec<u32> {
         .collect()
 }
 
-/// Runs `pgoutbox` with the space-separated arguments in `line`. Returns the exit code, and stdout followed by stderr.
+/// Runs `pgoutbox` with the space-separated arguments in `line`. Returns the exit code, and stdout
+/// followed by stderr.
 pub(super) fn exit_code_and_output(settings: &Settings, line: &str) -> (i32, String) {
     let words: Vec<_> = line.split(' ').collect();
     let output = tokio::task::block_in_place(|| Relay::subcommand(settings, words[0], &words[1..]));
@@ -157,7 +164,8 @@ pub(super) fn run_successfully(settings: &Settings, line: &str) -> String {
     text
 }
 
-/// Runs a `pgoutbox` command, asserts that it fails and prints all of `words`, and returns its output.
+/// Runs a `pgoutbox` command, asserts that it fails and prints all of `words`, and returns its
+/// output.
 #[track_caller]
 pub(super) fn assert_fails_with(settings: &Settings, line: &str, words: &[&str]) -> String {
     let (code, text) = exit_code_and_output(settings, line);

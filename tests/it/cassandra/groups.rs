@@ -1,13 +1,17 @@
-//! Tests consumer groups and shards of a Cassandra source, and the handover from an application's own consumers.
+//! Tests consumer groups and shards of a Cassandra source, and the handover from an application's
+//! own consumers.
 //!
-//! The relay is the group `billing`. The table `consumer_lock` has a lock and the last consumed *offset* (a row's `timeuuid`)
-//! for each group and partition. `$k` in CQL expands to the test's keyspace.
+//! The relay is the group `billing`. The table `consumer_lock` has a lock and the last consumed
+//! *offset* (a row's `timeuuid`) for each group and partition. `$k` in CQL expands to the test's
+//! keyspace.
 //!
-//! `fixture.insert(event number, key number)` writes a row, whose partition is the key number modulo 4.
-//! `OutboxRow::aged(event number, key number, seconds)` builds a row that is so many seconds old. `wait_committed` waits until a group's
-//! offset in `consumer_lock` has passed a row. `code_spans` returns the parts of a text that are between backticks.
+//! `fixture.insert(event number, key number)` writes a row, whose partition is the key number
+//! modulo 4. `OutboxRow::aged(event number, key number, seconds)` builds a row that is so many
+//! seconds old. `wait_committed` waits until a group's offset in `consumer_lock` has passed a row.
+//! `code_spans` returns the parts of a text that are between backticks.
 //!
-//! `Fixture::new` creates the tables and runs `init` for the topic `orders`. `Fixture::without_group` omits `init`.
+//! `Fixture::new` creates the tables and runs `init` for the topic `orders`.
+//! `Fixture::without_group` omits `init`.
 
 use serde_json::json;
 
@@ -21,11 +25,13 @@ use crate::support::{OutboxRow, Relay, code_spans};
 async fn an_existing_offset_is_adopted_and_handed_back() {
     let mut fixture = Fixture::without_group().await;
     let consumed = fixture.keyspace.insert(OutboxRow::aged(1, 0, 300)).await;
-    // Partition 1 has no committed offset, so its row must be delivered although it is older than the consumed one.
+    // Partition 1 has no committed offset, so its row must be delivered although it is older than
+    // the consumed one.
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 400)).await;
     let last = fixture.keyspace.insert(OutboxRow::aged(3, 0, 200)).await;
 
-    // `init` refuses while another consumer holds a lock, and adopts that consumer's offset once the lock has expired.
+    // `init` refuses while another consumer holds a lock, and adopts that consumer's offset once
+    // the lock has expired.
     let lock = |until: &str| {
         format!(
             "UPDATE $k.consumer_lock SET offset = {}, locked_till = '{until}'
@@ -47,7 +53,8 @@ async fn an_existing_offset_is_adopted_and_handed_back() {
     relay.terminate().await;
     assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [2, 3]);
 
-    // The old consumers take over again. A relay that is started by mistake stands by until their lock expires.
+    // The old consumers take over again. A relay that is started by mistake stands by until their
+    // lock expires.
     let take_lock = "UPDATE $k.consumer_lock SET locked_till = '2100-01-01'
                 WHERE group_id = 'billing' AND topic = 'orders' AND partition_id = 3 IF EXISTS";
     fixture.keyspace.run(take_lock).await;
@@ -82,8 +89,8 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
     // A relay without a shard setting may not join the sharded group.
     assert_fails_with(&fixture.settings, "run", &["has 2 shards", "source.cassandra.shard.of"]);
 
-    // Event `n` is in partition `n % 4`. Shard 0 reads the even partitions, shard 1 the odd ones, and the group `audit` all of them, so
-    // each of the eight events is sent twice.
+    // Event `n` is in partition `n % 4`. Shard 0 reads the even partitions, shard 1 the odd ones,
+    // and the group `audit` all of them, so each of the eight events is sent twice.
     for n in 0..8 {
         fixture.insert(n, n).await;
     }
@@ -101,7 +108,8 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_lease_holder_is_fenced_and_stands_by() {
     let mut fixture = Fixture::new().await;
-    // Both instances read 2 s behind the present, so that they do not read past the row below while it is being inserted.
+    // Both instances read 2 s behind the present, so that they do not read past the row below while
+    // it is being inserted.
     let mut holder = Relay::streaming(&fixture.settings_with_source_option("delay", "2s")).await;
     let mut standby = Relay::start(&fixture.settings_with_source_option("delay", "2s"));
     standby.wait_state("standby").await;
@@ -125,7 +133,8 @@ async fn old_rows_of_an_added_partition_are_delivered() {
     fixture.wait_committed("billing", &first).await;
     relay.terminate().await;
 
-    // This row is older than the relay's position, and is in a partition that is not configured yet.
+    // This row is older than the relay's position, and is in a partition that is not configured
+    // yet.
     fixture.keyspace.insert(OutboxRow { partition: 5, ..OutboxRow::aged(2, 5, 7200) }).await;
     // Partitions count from 0, so `check` advises at least six.
     assert_contains_all(

@@ -1,13 +1,15 @@
 //! Tests how the Cassandra backend parks events, and the commands that show, skip and retry them.
 //!
-//! A row is built from an event number, which is its payload, and a key number. The relay commits its offsets as the
-//! consumer group `billing`. `$k` in CQL expands to the test's keyspace.
-//! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
+//! A row is built from an event number, which is its payload, and a key number. The relay commits
+//! its offsets as the consumer group `billing`. `$k` in CQL expands to the test's keyspace.
+//! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value
+//! stops changing.
 //!
-//! `OutboxRow::new(number, key)` has payload version 1, the topic `orders`, the key `k<key>` and the partition `key % 4`.
-//! `fixture.insert(number, key)` inserts such a row. `assert_delivered` takes the numbers of all events delivered so far, in
-//! order. `wait_committed` waits until the group's offsets have passed a row. `assert_fails_with` runs a `pgoutbox` command, which must fail
-//! and print the given texts.
+//! `OutboxRow::new(number, key)` has payload version 1, the topic `orders`, the key `k<key>` and
+//! the partition `key % 4`. `fixture.insert(number, key)` inserts such a row. `assert_delivered`
+//! takes the numbers of all events delivered so far, in order. `wait_committed` waits until the
+//! group's offsets have passed a row. `assert_fails_with` runs a `pgoutbox` command, which must
+//! fail and print the given texts.
 
 use serde_json::json;
 
@@ -18,7 +20,8 @@ use crate::support::{
     OutboxRow, Relay, Settings, list_parked, skip_parked, wait_while_progressing,
 };
 
-/// Waits until `parked list` shows exactly these rows, each in its state, which the JSON calls `fate`.
+/// Waits until `parked list` shows exactly these rows, each in its state, which the JSON calls
+/// `fate`.
 async fn wait_for_parked_list(settings: &Settings, expected: &[(&OutboxRow, &str)]) {
     let expected: Vec<_> = expected.iter().map(|(row, fate)| json!([row.id(), fate])).collect();
     wait_while_progressing("the parked events", async || {
@@ -33,14 +36,16 @@ async fn wait_for_parked_list(settings: &Settings, expected: &[(&OutboxRow, &str
 async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let mut fixture = Fixture::new().await;
 
-    // The route accepts only payload version 1. Events 1 and 3 are parked as unmatched, and event 2 waits behind event 1.
+    // The route accepts only payload version 1. Events 1 and 3 are parked as unmatched, and event 2
+    // waits behind event 1.
     let unrouted = |n, key| OutboxRow { version: 2, ..OutboxRow::new(n, key) };
     let first = fixture.keyspace.insert(unrouted(1, 0)).await;
     let behind = fixture.insert(2, 0).await;
     let skipped = fixture.keyspace.insert(unrouted(3, 1)).await;
     let last = fixture.insert(4, 2).await;
     let version_1_only = fixture.settings.clone().with("routes.0.match.payload_version", "1");
-    // The attempt limit does not apply to unmatched events, so they must stay parked instead of becoming dead letters.
+    // The attempt limit does not apply to unmatched events, so they must stay parked instead of
+    // becoming dead letters.
     let version_1_only = version_1_only.with("parking.max_attempts", 1);
     let mut relay = Relay::streaming(&version_1_only).await;
     wait_for_parked_list(
@@ -60,12 +65,14 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     relay.terminate().await;
     assert_fails_with(&version_1_only, "drop", &["2 parked events", "--force"]);
 
-    // Delete the row of event 1. A relay whose route accepts every version still delivers key 0 in order.
+    // Delete the row of event 1. A relay whose route accepts every version still delivers key 0 in
+    // order.
     let bucket = &first.bucket;
     fixture.keyspace.run(&format!("DELETE FROM $k.outbox_events WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{bucket}'")).await;
     fixture.insert(5, 0).await;
-    // The relay reads up to the current time minus `delay`. Row 6 is inserted below, while the relay runs. If that insert took
-    // longer than the delay, the relay would already have read past the row, and `wait` would return before its delivery.
+    // The relay reads up to the current time minus `delay`. Row 6 is inserted below, while the
+    // relay runs. If that insert took longer than the delay, the relay would already have read
+    // past the row, and `wait` would return before its delivery.
     fixture.settings = fixture.settings_with_source_option("delay", "5s");
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.assert_delivered(&[4, 1, 2, 5]);
@@ -94,7 +101,8 @@ async fn a_malformed_row_is_parked_and_becomes_a_dead_letter_at_the_attempt_limi
     fixture.wait_committed("billing", &last).await;
     assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [2]);
 
-    // Each `parked retry` uses up one of the three attempts. The command's exit code and output do not matter.
+    // Each `parked retry` uses up one of the three attempts. The command's exit code and output do
+    // not matter.
     let event = wait_while_progressing("a dead letter", async || {
         let event = list_parked(&settings, &[]).remove(0);
         if event["fate"] == "dead" {

@@ -1,14 +1,16 @@
-//! Injects faults into two Cassandra relays under load, and compares the deliveries with the writer's own record.
-//! `CHAOS_SEED` selects the random seed.
+//! Injects faults into two Cassandra relays under load, and compares the deliveries with the
+//! writer's own record. `CHAOS_SEED` selects the random seed.
 //!
-//! A row's *offset* is the timestamp that its writer gave it. A row that is inserted within `READ_DELAY` of that time must be
-//! delivered in order. Any other row is *late*, and must still be delivered if it precedes the last *sweep*, which reads
-//! its period again.
+//! A row's *offset* is the timestamp that its writer gave it. A row that is inserted within
+//! `READ_DELAY` of that time must be delivered in order. Any other row is *late*, and must still be
+//! delivered if it precedes the last *sweep*, which reads its period again.
 //!
-//! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its first.
+//! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its
+//! first.
 //!
-//! `OutboxRow::at` takes an event number, which becomes the payload, a key number and the time of the offset. The relay gives the header
-//! `pgoutbox-late` to the rows that a sweep finds. `exit_code_and_output` runs a pgoutbox command.
+//! `OutboxRow::at` takes an event number, which becomes the payload, a key number and the time of
+//! the offset. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
+//! `exit_code_and_output` runs a pgoutbox command.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -30,13 +32,16 @@ const KEY_COUNT: u32 = 13;
 const READ_DELAY: Duration = Duration::from_secs(1);
 /// How long after the first read of a period its last sweep runs.
 const LAST_SWEEP_DELAY: Duration = Duration::from_secs(8);
-/// The writer slows down after this many acknowledged rows, so that a slow machine does not get several times the work.
+/// The writer slows down after this many acknowledged rows, so that a slow machine does not get
+/// several times the work.
 const FULL_PACE_ROWS: usize = 3000;
 
-/// How old each row's offset was when its insert was acknowledged, by event number. `None` means that the insert failed.
+/// How old each row's offset was when its insert was acknowledged, by event number. `None` means
+/// that the insert failed.
 type AgesAtInsert = Vec<Option<Duration>>;
 
-/// Inserts rows until `stop` is set. One row in twenty is backdated by more than the read delay, which makes it late.
+/// Inserts rows until `stop` is set. One row in twenty is backdated by more than the read delay,
+/// which makes it late.
 async fn write(keyspace: Keyspace, mut rng: StdRng, stop: Arc<AtomicBool>) -> AgesAtInsert {
     let mut ages = AgesAtInsert::new();
     let mut acknowledged = 0;
@@ -94,12 +99,13 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
         Arc::clone(&stop),
     ));
 
-    // Each round kills the lease holder. Some rounds first run a command, which may fail, or inject another fault.
-    // The node restarts halfway, in a round that has no other fault.
+    // Each round kills the lease holder. Some rounds first run a command, which may fail, or inject
+    // another fault. The node restarts halfway, in a round that has no other fault.
     let rounds = small_unless_soak(30, 50);
     for round in 0..rounds {
         let mut victim = wait_for_lease_holder(&mut relays).await;
-        // The schedule repeats every ten rounds. The position of each action within it is arbitrary.
+        // The schedule repeats every ten rounds. The position of each action within it is
+        // arbitrary.
         match round % 10 {
             3 => {
                 // Freeze the holder until the other relay has taken over.
@@ -121,7 +127,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             }
             9 => {
                 let (_exit_code, text) = exit_code_and_output(&settings[victim], "audit");
-                // The audit must not report "rows that the relay does not read", because the writer puts each row in its proper bucket.
+                // The audit must not report "rows that the relay does not read", because the writer
+                // puts each row in its proper bucket.
                 assert!(!text.contains("does not read"), "seed {seed}: {text}");
             }
             7 => drop(exit_code_and_output(&settings[victim], "clean --keep 1m")),
@@ -142,7 +149,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             .map(|(n, _)| n)
             .collect()
     };
-    // The last sweep of a row's period runs when the row is as old as both delays together. A later insert may be missed.
+    // The last sweep of a row's period runs when the row is as old as both delays together. A later
+    // insert may be missed.
     let must_arrive = inserted_within(READ_DELAY + LAST_SWEEP_DELAY);
     let punctual = inserted_within(READ_DELAY);
     let mut missing = must_arrive.clone();
@@ -168,7 +176,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
 
     let flagged_late = records.iter().filter(|it| it.header("pgoutbox-late").is_some()).count();
     let all_were_written = numbers.iter().all(|n| (*n as usize) < ages.len());
-    // The run proves little unless sweeps delivered some rows, and the order check above had a large sample.
+    // The run proves little unless sweeps delivered some rows, and the order check above had a
+    // large sample.
     let has_late_and_many_punctual_rows = flagged_late > 0 && punctual.len() > 1000;
     assert!(all_were_written && has_late_and_many_punctual_rows);
     eprintln!(

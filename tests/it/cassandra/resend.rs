@@ -1,11 +1,12 @@
 //! Tests `pgoutbox resend` on the Cassandra backend.
 //!
-//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
-//! `$k` in CQL expands to the test's keyspace. `Fixture::without_group` creates the tables, but leaves it to the test's
-//! `init` to register the relay. `topics.create` takes a name, a partition count, a replication factor and settings.
+//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged`
+//! adds an age in seconds. `$k` in CQL expands to the test's keyspace. `Fixture::without_group`
+//! creates the tables, but leaves it to the test's `init` to register the relay. `topics.create`
+//! takes a name, a partition count, a replication factor and settings.
 //!
-//! `assert_delivered` takes the numbers of all events delivered so far, in order. `resent_numbers` returns the event numbers of
-//! the records that have the header `pgoutbox-resent`.
+//! `assert_delivered` takes the numbers of all events delivered so far, in order. `resent_numbers`
+//! returns the event numbers of the records that have the header `pgoutbox-resent`.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, event_number_of, run_successfully,
@@ -21,7 +22,8 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
     run_successfully(&fixture.settings, "init");
     // Event 6, of key 3, gets the current time.
     let last = fixture.insert(6, 3).await;
-    // The `clean` below deletes a row only after the last sweep of its minute, so schedule a single sweep after one second.
+    // The `clean` below deletes a row only after the last sweep of its minute, so schedule a single
+    // sweep after one second.
     fixture.settings =
         fixture.settings_with_source_option("lease", "60s").with("source.cassandra.sweeps", "1s");
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -37,7 +39,8 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
     })
     .await;
 
-    // The period contains events 2 and 3. Event 5 follows, because it is a later event of the key of event 2.
+    // The period contains events 2 and 3. Event 5 follows, because it is a later event of the key
+    // of event 2.
     assert_contains_all(
         &run_successfully(&fixture.settings, "resend --since 40m --until 20m"),
         &["3 events of 2 keys", "3 of 3 events"],
@@ -46,7 +49,8 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
         fixture.reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
     assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), [2, 3, 5]);
 
-    // Retention deletes event 1, which leaves five rows. The period of that event can then no longer be resent.
+    // Retention deletes event 1, which leaves five rows. The period of that event can then no
+    // longer be resent.
     crate::support::wait_until("the first row to be deleted", async || {
         super::fixture::exit_code_and_output(&fixture.settings, "clean --keep 40m");
         (fixture.keyspace.rows::<(i64,)>("SELECT count(*) FROM $k.outbox_events").await == [(5,)])
@@ -83,24 +87,27 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
     run_successfully(&fixture.settings, &format!("{resend} --only"));
     assert_eq!(fixture.resent_numbers(), [0]);
 
-    // With `--only`, a compacted topic would keep the old event as the key's latest value, so the command refuses.
+    // With `--only`, a compacted topic would keep the old event as the key's latest value, so the
+    // command refuses.
     assert_fails_with(
         &fixture.settings,
         &format!("{resend} --only --to-topic {rebuild}"),
         &["is compacted"],
     );
-    // Without `--only`, the topic gets all events of the key. `--topic` is an alias of `--to-topic`, and `--strict` makes the command fail
-    // if any selected event is not sent.
+    // Without `--only`, the topic gets all events of the key. `--topic` is an alias of
+    // `--to-topic`, and `--strict` makes the command fail if any selected event is not sent.
     let plan = format!("300 events to `{rebuild}` instead of");
     let redirect = format!("{resend} --topic {rebuild} --strict");
     assert_contains_all(&run_successfully(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
     let records = fixture.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
     assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), Vec::from_iter(0..300));
 
-    // Cancel a slow resend after its first record, which follows 300 original and 301 resent records.
+    // Cancel a slow resend after its first record, which follows 300 original and 301 resent
+    // records.
     run_successfully(&fixture.settings, "resend --all --rate 1 --no-wait");
     fixture.reader.read_count(602);
-    // A plain cancellation still finishes the keys that were started, and says that their events follow. `--force` stops immediately.
+    // A plain cancellation still finishes the keys that were started, and says that their events
+    // follow. `--force` stops immediately.
     assert_contains_all(
         &run_successfully(&fixture.settings, "resend --cancel --no-wait"),
         &["still follow", "--force"],
@@ -109,7 +116,8 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
         &run_successfully(&fixture.settings, "resend --cancel --force"),
         &["canceled"],
     );
-    // A complete resend would add 300 records to the 301 resent ones. The bound allows for those sent before the cancellation.
+    // A complete resend would add 300 records to the 301 resent ones. The bound allows for those
+    // sent before the cancellation.
     assert!(fixture.resent_numbers().len() < 500);
 }
 

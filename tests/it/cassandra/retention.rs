@@ -1,16 +1,19 @@
 //! Tests that `clean` and `drop` on Cassandra never lose a row that a consumer group still needs.
 //!
-//! Each *group* reads the outbox with its own offsets, and the default group is `billing`. A row is *late* if it is inserted
-//! after the relay has read past its offset. A *sweep* reads a period again to find such rows, and the setting `sweeps` says
-//! how long afterwards. By default, the last sweep takes place after an hour, so it never runs during a test.
+//! Each *group* reads the outbox with its own offsets, and the default group is `billing`. A row is
+//! *late* if it is inserted after the relay has read past its offset. A *sweep* reads a period
+//! again to find such rows, and the setting `sweeps` says how long afterwards. By default, the last
+//! sweep takes place after an hour, so it never runs during a test.
 //!
-//! `OutboxRow::new(number, key)` builds a row of the topic `orders`, whose payload is the event number, and `fixture.insert(number, key)`
-//! inserts one. `OutboxRow::aged(number, key, seconds)` builds a row whose offset is that far in the past.
-//! `$k` in CQL expands to the test's keyspace.
-//! `Fixture::new` runs `init` for the default group, whereas `Fixture::without_group` creates only the tables.
+//! `OutboxRow::new(number, key)` builds a row of the topic `orders`, whose payload is the event
+//! number, and `fixture.insert(number, key)` inserts one. `OutboxRow::aged(number, key, seconds)`
+//! builds a row whose offset is that far in the past. `$k` in CQL expands to the test's keyspace.
+//! `Fixture::new` runs `init` for the default group, whereas `Fixture::without_group` creates only
+//! the tables.
 //!
-//! `assert_delivered` takes the numbers of all events delivered so far, in order. `wait_committed` waits until a group's offsets,
-//! which are stored in the table `consumer_lock`, have passed a row's offset. That row need not be in the table.
+//! `assert_delivered` takes the numbers of all events delivered so far, in order. `wait_committed`
+//! waits until a group's offsets, which are stored in the table `consumer_lock`, have passed a
+//! row's offset. That row need not be in the table.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
@@ -71,7 +74,8 @@ async fn rows_stay_until_every_group_has_consumed_them() {
             .await;
     assert_eq!(remaining_event_numbers(&fixture).await, [2, 3]);
 
-    // The printed fix removes the offset of `legacy`. A dry run then deletes nothing, and a real one deletes row 2.
+    // The printed fix removes the offset of `legacy`. A dry run then deletes nothing, and a real
+    // one deletes row 2.
     let printed_fix = text.split('`').find(|span| span.starts_with("DELETE")).unwrap();
     fixture.keyspace.run(printed_fix).await;
     wait_until("the second row to be swept", async || {
@@ -83,7 +87,8 @@ async fn rows_stay_until_every_group_has_consumed_them() {
     clean();
     assert_eq!(remaining_event_numbers(&fixture).await, [3]);
 
-    // `pgoutbox_sent` records the deliveries by minute. Only the minute of row 3 remains, once for each relay.
+    // `pgoutbox_sent` records the deliveries by minute. Only the minute of row 3 remains, once for
+    // each relay.
     let query = "SELECT DISTINCT relay, topic, minute FROM $k.pgoutbox_sent";
     let recorded_minutes = fixture.keyspace.rows::<(String, String, i64)>(query).await;
     assert_eq!(recorded_minutes.len(), 2);
@@ -98,7 +103,8 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     // This row is late, because the relay has already read past its offset.
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     assert_fails_with(&settings, "drop", &["1 undelivered late row"]);
-    // This row is a day old, and so precedes the time from which the group began to read. No scheduled sweep ever covers it.
+    // This row is a day old, and so precedes the time from which the group began to read. No
+    // scheduled sweep ever covers it.
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 86_400)).await;
 
     let (_exit_code, output) = exit_code_and_output(&settings, "clean --keep 7m");
@@ -122,8 +128,8 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
         (vec![1, 2, 3], vec![1])
     );
 
-    // `clean` has stored a request to sweep for the missed rows. A relay without the sabotage follows it, and delivers them, oldest
-    // first. Then they can be deleted.
+    // `clean` has stored a request to sweep for the missed rows. A relay without the sabotage
+    // follows it, and delivers them, oldest first. Then they can be deleted.
     let mut relay = Relay::streaming(&settings).await;
     fixture.assert_delivered(&[1, 3, 2]);
     relay.terminate().await;
@@ -142,7 +148,8 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     let settings = fixture.settings.clone();
     let mut relay = Relay::streaming(&settings).await;
     fixture.wait_committed("billing", &first).await;
-    // While the relay runs, `drop` is refused. Its output also says that it would remove all shards, despite `--shard`.
+    // While the relay runs, `drop` is refused. Its output also says that it would remove all
+    // shards, despite `--shard`.
     assert_fails_with(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
     relay.terminate().await;
 
@@ -154,7 +161,8 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     );
     assert_eq!(fixture.keyspace.rows::<(String,)>("SELECT relay FROM $k.pgoutbox_sent").await, []);
     assert_fails_with(&settings, "run", &["has no relay state", "pgoutbox init"]);
-    // What remains of the group still belongs to its outbox table, so the group cannot be initialized for another table.
+    // What remains of the group still belongs to its outbox table, so the group cannot be
+    // initialized for another table.
     assert_fails_with(
         &fixture.settings_with_source_option("table", "other"),
         "init --create-table",
@@ -170,7 +178,8 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
 
-    // `init --prune` removes the state of the topic `orders`. Once it is configured again, its late row is found too.
+    // `init --prune` removes the state of the topic `orders`. Once it is configured again, its late
+    // row is found too.
     run_successfully(&fixture.settings_with_source_option("topics", "other"), "init --prune");
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 300)).await;
     let _relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1s")).await;

@@ -14,7 +14,8 @@ pub(crate) struct Event {
     pub(crate) event_type: String,
     /// The payload as PostgreSQL prints it.
     pub(crate) payload: String,
-    /// The event's sequence number within its aggregate. Committed events are numbered in commit order, without gaps.
+    /// The event's sequence number within its aggregate. Committed events are numbered in commit
+    /// order, without gaps.
     pub(crate) n: i64,
 }
 
@@ -42,7 +43,8 @@ impl History {
         self.rolled_back.extend(other.rolled_back);
     }
 
-    /// Returns a copy whose committed events are limited to one aggregate type, for tests that route each type differently.
+    /// Returns a copy whose committed events are limited to one aggregate type, for tests that
+    /// route each type differently.
     pub(crate) fn of_type(&self, aggregate_type: &str) -> Self {
         let is_of_type = |event: &&Event| event.aggregate_type == aggregate_type;
         let mut part = Self { rolled_back: self.rolled_back.clone(), ..Self::default() };

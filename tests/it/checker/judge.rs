@@ -1,5 +1,6 @@
-//! Compares the messages that a consumer received with the events that a test wrote, and reports each violation of
-//! at-least-once, in-order delivery. It performs no I/O, so the tests of every broker share it.
+//! Compares the messages that a consumer received with the events that a test wrote, and reports
+//! each violation of at-least-once, in-order delivery. It performs no I/O, so the tests of every
+//! broker share it.
 
 #[cfg(test)]
 mod tests;
@@ -30,13 +31,15 @@ pub(crate) struct Content {
     /// The message key, or the routing key.
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
-    /// The names and values of the headers and of similar metadata, such as AMQP properties. `None` is a null value.
+    /// The names and values of the headers and of similar metadata, such as AMQP properties.
+    /// `None` is a null value.
     pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
     /// The timestamp in the broker's own unit. It is only compared between duplicates.
     pub(crate) timestamp: Option<i64>,
 }
 
-/// The result of [`judge`]. The lists name events by ID, so that they can be found in the relay's log.
+/// The result of [`judge`]. The lists name events by ID, so that they can be found in the relay's
+/// log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     /// The number of committed events.
@@ -47,24 +50,28 @@ pub(crate) struct Report {
     pub(crate) duplicates: usize,
     /// Committed events that did not reach one of their destinations.
     pub(crate) missing: Vec<Uuid>,
-    /// Descriptions of messages whose event was rolled back, never written, or meant for another destination.
+    /// Descriptions of messages whose event was rolled back, never written, or meant for another
+    /// destination.
     pub(crate) unexpected: Vec<String>,
-    /// Events that first arrived after a later event of their ordering key, or in another lane than its first event.
+    /// Events that first arrived after a later event of their ordering key, or in another lane
+    /// than its first event.
     pub(crate) reordered: Vec<Uuid>,
     /// Events whose key, value or headers do not match their row.
     pub(crate) altered: Vec<Uuid>,
     /// Events with a duplicate that differs from the first delivery.
     pub(crate) changed_duplicates: Vec<Uuid>,
-    /// Events that are the last record of their ordering key but not its newest event, so that a compacted topic would keep
-    /// an outdated value. [`Report::is_clean`] allows this, because an event that was in flight on a lost connection can still
-    /// reach the broker after the later events of its key.
+    /// Events that are the last record of their ordering key but not its newest event, so that a
+    /// compacted topic would keep an outdated value. [`Report::is_clean`] allows this, because
+    /// an event that was in flight on a lost connection can still reach the broker after the
+    /// later events of its key.
     pub(crate) stale: Vec<Uuid>,
 }
 
-/// Checks `deliveries` against `history`. The deliveries of each lane must be in the order of its log.
+/// Checks `deliveries` against `history`. The deliveries of each lane must be in the order of its
+/// log.
 ///
-/// `destinations` returns the message that an event must produce in each of its topics and queues, which may belong to
-/// different brokers.
+/// `destinations` returns the message that an event must produce in each of its topics and queues,
+/// which may belong to different brokers.
 pub(crate) fn judge(
     history: &History,
     deliveries: &[Delivery],
@@ -122,7 +129,8 @@ pub(crate) fn judge(
     report
 }
 
-/// The message that an event must produce at one destination. Its value must be the event's payload.
+/// The message that an event must produce at one destination. Its value must be the event's
+/// payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpectedMessage {
     /// The name of the topic or queue.
@@ -151,21 +159,24 @@ struct OrderChecker<'a>(HashMap<(&'a str, &'a str, &'a str), AggregateProgress<'
 
 /// How far one aggregate has been delivered to one destination.
 struct AggregateProgress<'a> {
-    /// The highest sequence number so far. `Event::n` numbers an aggregate's events in commit order.
+    /// The highest sequence number so far. `Event::n` numbers an aggregate's events in commit
+    /// order.
     highest_number: i64,
     /// The lane in which the aggregate's first event arrived.
     lane: &'a Lane,
 }
 
 impl<'a> OrderChecker<'a> {
-    /// Records an event's first delivery, and returns whether it is in order: newer than the aggregate's earlier deliveries,
-    /// and in the same lane. An aggregate must stay in one lane, because no broker keeps order between lanes.
+    /// Records an event's first delivery, and returns whether it is in order: newer than the
+    /// aggregate's earlier deliveries, and in the same lane. An aggregate must stay in one
+    /// lane, because no broker keeps order between lanes.
     fn record_and_check(&mut self, event: &'a Event, delivery: &'a Delivery) -> bool {
         let lane = &delivery.lane;
         let (destination, _partition) = lane;
         let key =
             (destination.as_str(), event.aggregate_type.as_str(), event.aggregate_id.as_str());
-        // A new entry starts just below this event's number, so that an aggregate's first delivery is always in order.
+        // A new entry starts just below this event's number, so that an aggregate's first delivery
+        // is always in order.
         let progress =
             self.0.entry(key).or_insert(AggregateProgress { highest_number: event.n - 1, lane });
         let is_in_order = event.n > progress.highest_number && progress.lane == lane;
@@ -174,7 +185,8 @@ impl<'a> OrderChecker<'a> {
     }
 }
 
-/// Maps a lane, an aggregate type and an aggregate ID to the highest sequence number and the event that arrived last.
+/// Maps a lane, an aggregate type and an aggregate ID to the highest sequence number and the event
+/// that arrived last.
 #[derive(Default)]
 struct LastRecords<'a>(HashMap<(&'a Lane, &'a str, &'a str), (i64, &'a Event)>);
 
@@ -186,7 +198,8 @@ impl<'a> LastRecords<'a> {
         *last = event;
     }
 
-    /// Returns the events that arrived last for their aggregate, although a newer one had arrived before.
+    /// Returns the events that arrived last for their aggregate, although a newer one had arrived
+    /// before.
     fn stale(self) -> Vec<Uuid> {
         let aggregates = self.0.into_values();
         aggregates.filter(|(newest, last)| last.n < *newest).map(|(_, last)| last.id).collect()
@@ -202,7 +215,8 @@ fn describe_uncommitted(history: &History, delivery: &Delivery) -> String {
 }
 
 impl Report {
-    /// Returns whether no guarantee is violated. Identical duplicates and stale last records are allowed.
+    /// Returns whether no guarantee is violated. Identical duplicates and stale last records are
+    /// allowed.
     pub(crate) fn is_clean(&self) -> bool {
         self.missing.is_empty()
             && self.unexpected.is_empty()

@@ -1,4 +1,5 @@
-//! Reads Kafka records and converts them for `judge`, which checks deliveries against the history of a test's writes.
+//! Reads Kafka records and converts them for `judge`, which checks deliveries against the history
+//! of a test's writes.
 
 use std::collections::HashSet;
 
@@ -14,7 +15,8 @@ pub(crate) fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
     records.into_iter().map(delivery).collect()
 }
 
-/// Reads until every committed event has arrived at least once, and then to the end of each partition.
+/// Reads until every committed event has arrived at least once, and then to the end of each
+/// partition.
 pub(crate) fn read_all_committed<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
     let mut missing: HashSet<Uuid> = history.committed().map(|event| event.id).collect();
     let mut checked_count = 0;

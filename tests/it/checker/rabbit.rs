@@ -1,7 +1,9 @@
-//! Reads RabbitMQ messages and converts them for `judge`, which checks deliveries against the history of a test's writes.
+//! Reads RabbitMQ messages and converts them for `judge`, which checks deliveries against the
+//! history of a test's writes.
 //!
-//! The tests' *standard layout* has one queue per aggregate type. The type is both the queue's name and its routing key.
-//! AMQP properties are compared as pseudo-headers whose names begin with a colon.
+//! The tests' *standard layout* has one queue per aggregate type. The type is both the queue's name
+//! and its routing key. AMQP properties are compared as pseudo-headers whose names begin with a
+//! colon.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -17,8 +19,8 @@ pub(crate) fn deliveries_from_messages(messages: &[Message]) -> Vec<Delivery> {
     messages.into_iter().map(delivery).collect()
 }
 
-/// Reads until every committed event has arrived at least once in each queue that `queues` returns for it, and then drains
-/// the queues. Queues that `reader` does not consume are ignored.
+/// Reads until every committed event has arrived at least once in each queue that `queues` returns
+/// for it, and then drains the queues. Queues that `reader` does not consume are ignored.
 pub(crate) async fn read_expected_messages<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
@@ -46,7 +48,8 @@ pub(crate) async fn read_expected_messages<'a>(
     reader.read_to_end().await
 }
 
-/// The queue and event ID of each outstanding message. If the test panics, up to five per queue are printed.
+/// The queue and event ID of each outstanding message. If the test panics, up to five per queue are
+/// printed.
 #[derive(Default)]
 struct MissingMessages(HashSet<(String, Uuid)>);
 
@@ -65,7 +68,8 @@ impl Drop for MissingMessages {
     }
 }
 
-/// Reads until every committed event has arrived in its queue of the standard layout, and then drains the queues.
+/// Reads until every committed event has arrived in its queue of the standard layout, and then
+/// drains the queues.
 pub(crate) async fn read_queues<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
@@ -73,7 +77,8 @@ pub(crate) async fn read_queues<'a>(
     read_expected_messages(history, reader, |event| vec![expected_in_queue(event)]).await
 }
 
-/// Checks the messages of a relay that uses the standard layout and sets the headers `id` and `eventType`.
+/// Checks the messages of a relay that uses the standard layout and sets the headers `id` and
+/// `eventType`.
 pub(crate) fn judge_queues(history: &History, messages: &[Message]) -> Report {
     judge(history, &deliveries_from_messages(messages), |event| vec![expected_in_queue(event)])
 }
@@ -83,7 +88,8 @@ pub(crate) fn expected_in_queue(event: &Event) -> ExpectedMessage {
     expected_with_routing_key(event, &event.aggregate_type, &event.aggregate_type)
 }
 
-/// Returns the message that `queue` must receive if the event is published to [`EXCHANGE`] with `routing_key`.
+/// Returns the message that `queue` must receive if the event is published to [`EXCHANGE`] with
+/// `routing_key`.
 pub(crate) fn expected_with_routing_key(
     event: &Event,
     queue: &str,

@@ -1,10 +1,13 @@
-//! Writes random transactions to the outbox, and records a `History` against which tests check the deliveries.
+//! Writes random transactions to the outbox, and records a `History` against which tests check the
+//! deliveries.
 //!
-//! Several connections write to the same aggregates concurrently. Each aggregate has a counter row, which reveals the
-//! commit order: a writer takes its events' sequence numbers from that row in the same transaction, so it holds the row lock
-//! until it commits, and the writer of the next number commits later. A rollback undoes the increment too.
+//! Several connections write to the same aggregates concurrently. Each aggregate has a counter row,
+//! which reveals the commit order: a writer takes its events' sequence numbers from that row in the
+//! same transaction, so it holds the row lock until it commits, and the writer of the next number
+//! commits later. A rollback undoes the increment too.
 //!
-//! A *soak run* is the longer form of the test suite. `small_unless_soak(a, b)` returns `b` in a soak run, and `a` otherwise.
+//! A *soak run* is the longer form of the test suite. `small_unless_soak(a, b)` returns `b` in a
+//! soak run, and `a` otherwise.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,7 +25,8 @@ use uuid::{Builder, Uuid};
 use super::{Event, History};
 use crate::support::{Database, Sql, is_soak, small_unless_soak};
 
-/// Describes what to write. The default is small, and includes concurrent writers, rollbacks and savepoints.
+/// Describes what to write. The default is small, and includes concurrent writers, rollbacks and
+/// savepoints.
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
     /// The seed of all random choices. It is printed, so that a failure can be reproduced.
@@ -37,9 +41,11 @@ pub(crate) struct Workload {
     pub(crate) aggregates: usize,
     /// How many rows a transaction writes for each aggregate that it touches.
     pub(crate) rows: RangeInclusive<usize>,
-    /// Unless this is 0, each writer runs one large transaction halfway through, with this many rows per aggregate.
+    /// Unless this is 0, each writer runs one large transaction halfway through, with this many
+    /// rows per aggregate.
     pub(crate) big: usize,
-    /// The interval between the starts of a writer's transactions. `None` means as fast as possible.
+    /// The interval between the starts of a writer's transactions. `None` means as fast as
+    /// possible.
     pub(crate) pace: Option<Duration>,
     /// Whether paced writers slow down after [`FULL_PACE_TIME`].
     pub(crate) slows_down: bool,
@@ -61,8 +67,9 @@ impl Default for Workload {
     }
 }
 
-/// How long paced writers keep their pace before they slow down. A test that lasts longer is usually waiting for a server on a
-/// busy machine. At the full pace, the writers would build up a backlog that the relay could hardly clear there.
+/// How long paced writers keep their pace before they slow down. A test that lasts longer is
+/// usually waiting for a server on a busy machine. At the full pace, the writers would build up a
+/// backlog that the relay could hardly clear there.
 const FULL_PACE_TIME: Duration = Duration::from_secs(30);
 
 /// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].
@@ -81,7 +88,8 @@ const CREATE_COUNTERS_SQL: &str = "
       PRIMARY KEY (aggregate_type, aggregate_id))";
 
 impl Workload {
-    /// Returns a workload that runs until it is stopped, at a pace that leaves CPU time for other tests.
+    /// Returns a workload that runs until it is stopped, at a pace that leaves CPU time for other
+    /// tests.
     pub(crate) fn endless() -> Self {
         Self {
             transactions: usize::MAX,
@@ -91,7 +99,8 @@ impl Workload {
         }
     }
 
-    /// Starts the writers on the table `outbox`. Their sequence numbers continue those of any earlier workload.
+    /// Starts the writers on the table `outbox`. Their sequence numbers continue those of any
+    /// earlier workload.
     pub(crate) async fn start(&self, database: &Database) -> RunningWorkload {
         eprintln!("{self:?}");
         database.sql().run(CREATE_COUNTERS_SQL).await;
@@ -202,7 +211,8 @@ impl Writer {
         self.history
     }
 
-    /// Runs one random transaction and records its outcome. `is_big` selects the large one, which always commits.
+    /// Runs one random transaction and records its outcome. `is_big` selects the large one, which
+    /// always commits.
     async fn run_transaction(
         &mut self,
         client: &mut Client,
@@ -255,7 +265,8 @@ impl Writer {
         }
     }
 
-    /// Picks one to three aggregates, as type and ID. They are sorted, so that all writers lock in one order and cannot deadlock.
+    /// Picks one to three aggregates, as type and ID. They are sorted, so that all writers lock in
+    /// one order and cannot deadlock.
     fn random_aggregates(&mut self) -> BTreeSet<(&'static str, String)> {
         let Workload { types, aggregates, .. } = self.workload;
         let count = self.random.random_range(1..=3);
@@ -290,7 +301,8 @@ impl Writer {
         Builder::from_random_bytes(self.random.random()).into_uuid()
     }
 
-    /// Returns a payload exactly as PostgreSQL prints `jsonb`, with shorter keys first, so that the bytes can be compared.
+    /// Returns a payload exactly as PostgreSQL prints `jsonb`, with shorter keys first, so that the
+    /// bytes can be compared.
     fn random_payload(&mut self, n: i64) -> String {
         // The padding covers characters of one, two and three bytes, and a JSON escape.
         const PADS: [&str; 4] = ["-", "ö", "客", "\\\""];

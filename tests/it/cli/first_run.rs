@@ -1,9 +1,10 @@
-//! Tests `run --url` and `init --example`, which need no configuration file. The commands that they suggest are run as
-//! printed, to prove that they work.
+//! Tests `run --url` and `init --example`, which need no configuration file. The commands that they
+//! suggest are run as printed, to prove that they work.
 //!
-//! `Relay::start_in_shell` starts any `pgoutbox` command line, and its *log* is stdout and stderr together. `code_spans` returns
-//! the parts of a text that are between backticks. In these tests, those are the suggested commands. A *preview* is a trial that
-//! only runs `SELECT` queries and stores nothing.
+//! `Relay::start_in_shell` starts any `pgoutbox` command line, and its *log* is stdout and stderr
+//! together. `code_spans` returns the parts of a text that are between backticks. In these tests,
+//! those are the suggested commands. A *preview* is a trial that only runs `SELECT` queries and
+//! stores nothing.
 
 use crate::admin::setup;
 use crate::support::{
@@ -22,7 +23,8 @@ on_postgres!(
     connection_strings_of_jdbc_sqlalchemy_prisma_and_npgsql_are_accepted
 );
 
-/// Creates an outbox with Debezium's column names under an unusual name, and a second table that is not an outbox.
+/// Creates an outbox with Debezium's column names under an unusual name, and a second table that is
+/// not an outbox.
 const OUTBOX: &str = r#"
     CREATE SCHEMA shop;
     CREATE TABLE shop."Events" (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
@@ -98,11 +100,12 @@ async fn an_example_file_passes_check_once_the_broker_address_is_filled_in(serve
         Relay::start_in_shell(&format!("pgoutbox init --example --url '{}'", database.relay_url()));
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
-    // The password in the URL is `relay`. The file must refer to a variable instead of containing it.
+    // The password in the URL is `relay`. The file must refer to a variable instead of containing
+    // it.
     assert!(text.contains("password: ${env:PGPASSWORD}") && !text.contains(":relay@"), "{text}");
 
-    // The log mixes the file on stdout with the `found` note on stderr. Remove that note, and fill in this test's slot,
-    // broker and password.
+    // The log mixes the file on stdout with the `found` note on stderr. Remove that note, and fill
+    // in this test's slot, broker and password.
     let lines = text.lines().filter(|line| !line.starts_with("found "));
     let slot = format!("    slot: {}", database.name());
     let text = lines
@@ -160,8 +163,9 @@ async fn a_guessed_mapping_is_shown_and_runs_only_with_consent(server: Server) {
     assert_eq!(event["event_type"], "Lent");
 }
 
-/// Polling would set `processed_at`, whose purpose the relay has only guessed. A trial therefore falls back to a preview,
-/// a permanent relay (`--slot`) refuses to start, and the example file contains a warning.
+/// Polling would set `processed_at`, whose purpose the relay has only guessed. A trial therefore
+/// falls back to a preview, a permanent relay (`--slot`) refuses to start, and the example file
+/// contains a warning.
 async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server) {
     let database = Database::create(server, "direct").await;
     database.sql().run(NONSTANDARD_OUTBOX).await;
@@ -197,7 +201,8 @@ async fn connection_strings_of_jdbc_sqlalchemy_prisma_and_npgsql_are_accepted(se
     }
 }
 
-/// `wal_level = replica` is PostgreSQL's default. The trial falls back to a preview, which only runs `SELECT` queries.
+/// `wal_level = replica` is PostgreSQL's default. The trial falls back to a preview, which only
+/// runs `SELECT` queries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enables_it() {
     let postgres = PrivatePostgres::start(Server::Oldest, &[("wal_level", "replica")]).await;
@@ -208,7 +213,8 @@ async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enabl
     relay.wait_printed(1).await;
     assert!(relay.log().contains("ALTER SYSTEM SET wal_level = logical"), "{}", relay.log());
 
-    // `--slot` with a broker asks for a permanent relay, which must fail instead of falling back to a preview.
+    // `--slot` with a broker asks for a permanent relay, which must fail instead of falling back to
+    // a preview.
     let mut permanent =
         Relay::start_in_shell(&format!("{line} --slot orders --kafka {}", kafka_brokers()));
     assert_eq!(permanent.wait_exit().await.code(), Some(1));
@@ -242,14 +248,15 @@ async fn a_trial_creates_its_queue_on_an_empty_rabbitmq() {
     reader.close().await;
 }
 
-/// Runs the sample `INSERT` that the relay prints after it has created a table. It writes an `OrderPaid` event for the order
-/// `ord-17`, with the payload `{"cents": 4200}`.
+/// Runs the sample `INSERT` that the relay prints after it has created a table. It writes an
+/// `OrderPaid` event for the order `ord-17`, with the payload `{"cents": 4200}`.
 async fn run_suggested_insert(relay: &mut Relay, database: &Database) {
     let line = relay.wait_for_log(&["to try it: "]).await;
     database.sql().run(line.split_once("to try it: ").unwrap().1.trim()).await;
 }
 
-/// Inserts an event whose aggregate type is the database's name, which gives the test its own topic or queue.
+/// Inserts an event whose aggregate type is the database's name, which gives the test its own topic
+/// or queue.
 async fn insert(database: &Database, event_type: &str) {
     let sql = format!(
         r#"INSERT INTO shop."Events" (aggregatetype, aggregateid, type, payload)

@@ -1,9 +1,10 @@
-//! Tests that likely mistakes in a configuration get a warning or a helpful error, and that each fix works as printed.
+//! Tests that likely mistakes in a configuration get a warning or a helpful error, and that each
+//! fix works as printed.
 //!
 //! The word `hush` stands for a secret, which no message may reveal.
 //!
-//! `Settings::with` sets the configuration key at a dotted path. `code_spans` returns the parts of a text that are between
-//! backticks.
+//! `Settings::with` sets the configuration key at a dotted path. `code_spans` returns the parts of
+//! a text that are between backticks.
 
 use std::fs;
 
@@ -53,7 +54,8 @@ fn settings_that_drop(condition: &str) -> Settings {
     ))
 }
 
-/// Checks that `condition` gets no warning, and that its route drops the aggregate type `selected` but not `other`.
+/// Checks that `condition` gets no warning, and that its route drops the aggregate type `selected`
+/// but not `other`.
 #[track_caller]
 fn assert_selects(condition: &str, selected: &str, other: &str) {
     let settings = settings_that_drop(condition);
@@ -72,8 +74,8 @@ fn assert_selects(condition: &str, selected: &str, other: &str) {
 }
 
 fn a_wildcard_or_comma_in_match_gets_a_fix_for_the_pattern_and_for_the_literal() {
-    // Each condition comes with three aggregate types: one that it matches literally, one that the user probably meant it
-    // to match, and one that it must not match.
+    // Each condition comes with three aggregate types: one that it matches literally, one that the
+    // user probably meant it to match, and one that it must not match.
     for (condition, literal, meant, unrelated) in [
         ("'audit*'", "audit*", "audit_login", "order"),
         ("'audit.*'", "audit.*", "audit.login", "order"),
@@ -127,7 +129,8 @@ fn a_variable_without_braces_is_reported_without_quoting_the_value() {
         assert!(!warning.to_lowercase().contains("hush"), "{warning}");
     }
 
-    // A queue's name is a template with the variable `exchange`, so the fix suggests that instead of an environment variable.
+    // A queue's name is a template with the variable `exchange`, so the fix suggests that instead
+    // of an environment variable.
     let create = json!({"queues": {"$exchange.all": "#"}});
     let queue = rabbitmq(json!({"url": "amqp://127.0.0.1:1", "create": create}));
     assert_eq!(expect_one_problem(&queue, "warning")["fix"], "write `${exchange}`");

@@ -1,5 +1,5 @@
-//! Tests that every starter configuration, whether shipped or generated, suggests `retention` in a comment, and is valid
-//! both with and without that setting.
+//! Tests that every starter configuration, whether shipped or generated, suggests `retention` in a
+//! comment, and is valid both with and without that setting.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +13,9 @@ use crate::support::{Database, Server, Settings};
 
 in_fast_suite!(shipped_files_suggest_retention, generated_files_suggest_retention);
 
-/// The files in `connectors/` that have no commented-out `retention`. `cassandra.yaml` already enables it, and
-/// `logical-messages.yaml` reads no table. `stdout.yaml` has no permanent slot, so nothing records which rows may be deleted.
+/// The files in `connectors/` that have no commented-out `retention`. `cassandra.yaml` already
+/// enables it, and `logical-messages.yaml` reads no table. `stdout.yaml` has no permanent slot, so
+/// nothing records which rows may be deleted.
 const CONNECTORS_WITHOUT_SUGGESTION: [&str; 3] =
     ["cassandra.yaml", "logical-messages.yaml", "stdout.yaml"];
 
@@ -50,13 +51,15 @@ async fn generated_files_suggest_retention(server: Server) {
     let example = || output_of(&["init", "--example", "--url", &database.admin_url()]);
     assert_suggests_retention(&example());
 
-    // For a table with nonstandard column names, the generated file also maps the columns. It must still suggest retention.
+    // For a table with nonstandard column names, the generated file also maps the columns. It must
+    // still suggest retention.
     let create = r#"CREATE TABLE "LoanOutbox" ("Id" int PRIMARY KEY, "Type" text, "Content" text)"#;
     database.sql().run(create).await;
     assert_suggests_retention(&example());
 }
 
-/// Asserts that the YAML `text` has a commented-out retention of seven days, and is valid with and without it.
+/// Asserts that the YAML `text` has a commented-out retention of seven days, and is valid with and
+/// without it.
 #[track_caller]
 fn assert_suggests_retention(text: &str) {
     let enabled = text.replace("#retention:", "retention:");

@@ -1,11 +1,14 @@
-//! Tests that `pgoutbox tail` shows the messages that a relay would send, without changing its slot or stored state.
+//! Tests that `pgoutbox tail` shows the messages that a relay would send, without changing its slot
+//! or stored state.
 //!
-//! `database.insert` takes an aggregate type, an aggregate ID, and the number `n` for the payload `{"n": n}`.
-//! The only sink of `Settings::stdout` is named `out`.
+//! `database.insert` takes an aggregate type, an aggregate ID, and the number `n` for the payload
+//! `{"n": n}`. The only sink of `Settings::stdout` is named `out`.
 //!
-//! `database.confirmed()` returns the `confirmed_flush_lsn` of the relay's slot, or `None` if that slot does not exist.
+//! `database.confirmed()` returns the `confirmed_flush_lsn` of the relay's slot, or `None` if that
+//! slot does not exist.
 //!
-//! In the JSON of `tail`, `not_sent` says why an event would not be sent, and `then` says what the relay would do as a result.
+//! In the JSON of `tail`, `not_sent` says why an event would not be sent, and `then` says what the
+//! relay would do as a result.
 
 use std::process::Output;
 
@@ -42,7 +45,8 @@ async fn tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone(ser
         (relay_row, database.confirmed().await)
     };
     let before = state().await;
-    // This closure checks how `tail` shows the three events, and returns the LSN of the unmatched one.
+    // This closure checks how `tail` shows the three events, and returns the LSN of the unmatched
+    // one.
     let check_tail_output = || {
         let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "3", "--json"]);
         let [unmatched, noise, order] = &parse_printed_events(&output)[..] else {
@@ -61,7 +65,8 @@ async fn tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone(ser
     check_tail_output();
     assert_eq!(state().await, before);
 
-    // `tail` also works while a relay uses the slot. The relay halts at the unmatched event, so all three stay unconfirmed.
+    // `tail` also works while a relay uses the slot. The relay halts at the unmatched event, so all
+    // three stay unconfirmed.
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
     let unmatched_lsn = check_tail_output();

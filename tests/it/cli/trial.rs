@@ -1,11 +1,14 @@
-//! Tests that a trial (`run --url`) is safe on a production database: it updates no row of the application, consumes no
-//! other relay's events, and says how to remove what it leaves behind. This file holds what the submodules share.
+//! Tests that a trial (`run --url`) is safe on a production database: it updates no row of the
+//! application, consumes no other relay's events, and says how to remove what it leaves behind.
+//! This file holds what the submodules share.
 
 /// Runs every `pgoutbox run --url` command in the README.
 mod readme;
-/// Tests the read-only mode, in which a trial finds new rows with plain queries and stores nothing in the database.
+/// Tests the read-only mode, in which a trial finds new rows with plain queries and stores nothing
+/// in the database.
 mod preview;
-/// Tests that a trial does not silently take events from another reader, whose slot name or status column it shares.
+/// Tests that a trial does not silently take events from another reader, whose slot name or status
+/// column it shares.
 mod ownership;
 /// Tests the `drop` command that a trial prints for removing the objects that it has created.
 mod leftovers;
@@ -18,7 +21,8 @@ const OUTBOX_WITH_STATUS: &str = "
         id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, type text, payload jsonb,
         created_at timestamptz NOT NULL DEFAULT now(), processed_at timestamptz)";
 
-/// An outbox that the relay can poll without updating it, because the columns `xid` and `seq` tell it which rows are new.
+/// An outbox that the relay can poll without updating it, because the columns `xid` and `seq` tell
+/// it which rows are new.
 const OUTBOX_WITH_XID: &str = "
     CREATE TABLE outbox (
         id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text,
@@ -34,8 +38,8 @@ async fn database_with(server: Server, create_outbox_sql: &str) -> Database {
     database
 }
 
-/// Starts `run --url` as the administrator, with further command-line `options`, and waits until it reads the outbox.
-/// Its output goes to a pipe instead of a terminal, so it prints events as JSON.
+/// Starts `run --url` as the administrator, with further command-line `options`, and waits until it
+/// reads the outbox. Its output goes to a pipe instead of a terminal, so it prints events as JSON.
 async fn start_trial(database: &Database, options: &str) -> Relay {
     start_trial_at(&database.admin_url(), options).await
 }
@@ -52,7 +56,8 @@ async fn stop_and_get_output(mut trial: Relay) -> String {
     trial.whole_log()
 }
 
-/// Waits until the trial has printed the event numbered `last`, and returns the numbers of all printed events.
+/// Waits until the trial has printed the event numbered `last`, and returns the numbers of all
+/// printed events.
 async fn printed_until_event(trial: &mut Relay, last: u32) -> Vec<u32> {
     // The payload is printed as a string within JSON, so its quotes are escaped.
     trial.wait_for_log(&[&format!(r#"{{\"n\": {last}}}"#)]).await;

@@ -1,9 +1,12 @@
-//! Tests that the harness replaces broken servers, saves the logs of failed tests, and does not hide failed requests.
+//! Tests that the harness replaces broken servers, saves the logs of failed tests, and does not
+//! hide failed requests.
 //!
-//! A `Pool` lends servers to tests, and takes each back for reuse when it is dropped. The pools here hold one server.
+//! A `Pool` lends servers to tests, and takes each back for reuse when it is dropped. The pools
+//! here hold one server.
 //!
-//! The harness saves the log of a broken server, or of a failed test's server, in `log::directory()`, which is separate for each
-//! test. `log::excerpt` shortens a log for a failure message.
+//! The harness saves the log of a broken server, or of a failed test's server, in
+//! `log::directory()`, which is separate for each test. `log::excerpt` shortens a log for a failure
+//! message.
 
 use std::process::Command;
 use std::{fs, panic};
@@ -36,7 +39,8 @@ async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
 #[tokio::test]
 async fn a_returned_server_is_lent_again() {
     static POOL: Pool<&str> = Pool::new(1);
-    // The first closure starts a server, which is just a string here. The second one resets a returned server.
+    // The first closure starts a server, which is just a string here. The second one resets a
+    // returned server.
     drop(POOL.lend(async || "first", async |_| Ok(())).await);
     assert_eq!(*POOL.lend(async || "second", async |_| Ok(())).await, "first");
 }

@@ -1,11 +1,13 @@
-//! Tests the RabbitMQ parts of the harness without a relay: the queue reader, the checker, permissions and queue limits.
+//! Tests the RabbitMQ parts of the harness without a relay: the queue reader, the checker,
+//! permissions and queue limits.
 //!
-//! The *checker* (`judge_queues`) compares the delivered messages with the [`History`] of committed events.
-//! `create_layout` binds the queues `order`, `payment` and `shipment` to [`EXCHANGE`], with their names as routing keys.
+//! The *checker* (`judge_queues`) compares the delivered messages with the [`History`] of committed
+//! events. `create_layout` binds the queues `order`, `payment` and `shipment` to [`EXCHANGE`], with
+//! their names as routing keys.
 //!
-//! `Rabbit::create` makes a virtual host for one test. The JSON argument of `create_exchange` and `create_queue` holds the `x-`
-//! arguments of the declaration. `bind` takes an exchange, a queue and a routing key, and `set_policy` takes a name, a queue
-//! pattern and a definition.
+//! `Rabbit::create` makes a virtual host for one test. The JSON argument of `create_exchange` and
+//! `create_queue` holds the `x-` arguments of the declaration. `bind` takes an exchange, a queue
+//! and a routing key, and `set_policy` takes a name, a queue pattern and a definition.
 
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::types::{AMQPValue, FieldTable};
@@ -50,19 +52,21 @@ async fn the_reader_drains_each_queue_in_order(version: RabbitVersion) {
         let expected: Vec<String> = (0..50).map(|n| n.to_string()).collect();
         assert_eq!(texts, expected, "{name}");
     }
-    // `publish` also uses the text as the message ID and as the header `n`, and adds a null header named `none`.
+    // `publish` also uses the text as the message ID and as the header `n`, and adds a null header
+    // named `none`.
     let first = &messages[0];
     assert_eq!((first.exchange.as_str(), first.routing_key.as_str()), (EXCHANGE, "all"));
     assert_eq!((first.id(), first.header("n")), (Some("0"), Some("0")));
     let headers = vec![("n".to_owned(), Some(b"0".to_vec())), ("none".to_owned(), None)];
     assert!(messages.iter().filter(|m| m.id() == Some("0")).all(|m| m.headers() == headers));
 
-    // `read_to_end` finds the end of a queue by publishing a marker message to it, and returns all other messages so far.
-    // A second call must therefore return the same 3 × 50 messages.
+    // `read_to_end` finds the end of a queue by publishing a marker message to it, and returns all
+    // other messages so far. A second call must therefore return the same 3 × 50 messages.
     assert_eq!(reader.read_to_end().await.len(), 150);
     reader.close().await;
     let mut reader = RabbitReader::new(&rabbit, &names).await;
-    // A new reader gets only the 50 messages of the stream, because only a stream retains consumed messages.
+    // A new reader gets only the 50 messages of the stream, because only a stream retains consumed
+    // messages.
     assert_eq!(reader.read_to_end().await.len(), 50);
 }
 
@@ -137,7 +141,8 @@ async fn a_full_queue_nacks_until_a_reader_drains_it(version: RabbitVersion) {
     assert!(publisher.publish("small", "x").await.is_ack());
 }
 
-/// If the broker dropped the queued messages, the tests that fill a queue under load would blame the relay for the loss.
+/// If the broker dropped the queued messages, the tests that fill a queue under load would blame
+/// the relay for the loss.
 async fn a_queue_keeps_its_messages_when_a_policy_makes_it_full(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "policy");
     rabbit.create_layout(QueueKind::Classic);
@@ -179,7 +184,8 @@ impl Publisher {
         confirm.await
     }
 
-    /// Publishes an event with the headers and properties that a relay would set, and waits for the ack.
+    /// Publishes an event with the headers and properties that a relay would set, and waits for the
+    /// ack.
     async fn publish_event(&self, event: &Event, timestamp: u64) {
         let mut headers = FieldTable::default();
         let id = event.id.to_string();
@@ -198,7 +204,8 @@ impl Publisher {
         assert!(confirm.await.unwrap().is_ack());
     }
 
-    /// Publishes `text` as the body, the ID and the header `n`, with a null header `none`. Returns the pending confirm.
+    /// Publishes `text` as the body, the ID and the header `n`, with a null header `none`. Returns
+    /// the pending confirm.
     async fn send(&self, routing_key: &str, text: &str) -> lapin::Result<PublisherConfirm> {
         let mut headers = FieldTable::default();
         headers.insert("n".into(), AMQPValue::LongString(text.into()));

@@ -1,8 +1,10 @@
-//! Tests the backfill of rows that exist before the relay's first start, which `pgoutbox init --existing send` requests.
+//! Tests the backfill of rows that exist before the relay's first start, which `pgoutbox init
+//! --existing send` requests.
 //!
-//! A `Workload` runs concurrent writers, and returns a *history* of the events that they committed. `judge_topics` compares
-//! Kafka's records with that history. `Settings::halting` makes the relay halt on a rejected event instead of parking it.
-//! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise. `read_count(n)` waits until Kafka has n records in
+//! A `Workload` runs concurrent writers, and returns a *history* of the events that they committed.
+//! `judge_topics` compares Kafka's records with that history. `Settings::halting` makes the relay
+//! halt on a rejected event instead of parking it. `small_unless_soak(a, b)` returns `b` in the
+//! longer soak runs, and `a` otherwise. `read_count(n)` waits until Kafka has n records in
 //! total, and `deduplicated_texts` returns the payloads of records without their duplicates.
 
 use super::polling::kill_during_switch_to_slot;
@@ -28,7 +30,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates an outbox, but does not run `init`. `columns` completes `ALTER TABLE outbox ADD COLUMN`.
+    /// Creates an outbox, but does not run `init`. `columns` completes `ALTER TABLE outbox ADD
+    /// COLUMN`.
     async fn new(server: Server, columns: &str) -> Self {
         let database = Database::create(server, "backfill").await;
         database.create_outbox().await;
@@ -48,7 +51,8 @@ impl Fixture {
         stdout
     }
 
-    /// Commits one event for each number, all with the same key. Event N has the payload `{"n": N}`.
+    /// Commits one event for each number, all with the same key. Event N has the payload `{"n":
+    /// N}`.
     async fn insert(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;
@@ -56,15 +60,18 @@ impl Fixture {
     }
 }
 
-/// Adds columns for the insert order and the writer's transaction ID. `Fixture::new` supplies the first `ADD COLUMN`.
+/// Adds columns for the insert order and the writer's transaction ID. `Fixture::new` supplies the
+/// first `ADD COLUMN`.
 const SEQ_AND_XID_COLUMNS: &str =
     "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 
-/// No event is lost or reordered, although the relay is killed repeatedly while the application writes.
+/// No event is lost or reordered, although the relay is killed repeatedly while the application
+/// writes.
 async fn existing_rows_come_first_under_load(server: Server) {
     for columns in [SEQ_AND_XID_COLUMNS, "seq bigserial"] {
         let fixture = Fixture::new(server, columns).await;
-        // This workload writes the existing rows, in a limited number of transactions and without pauses.
+        // This workload writes the existing rows, in a limited number of transactions and without
+        // pauses.
         let existing_rows = Workload { transactions: 100, pace: None, ..Workload::endless() };
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
@@ -73,14 +80,16 @@ async fn existing_rows_come_first_under_load(server: Server) {
         assert!(stdout.contains("backfill ") && stdout.contains("deferred slot"), "{stdout}");
 
         let mut reader = Reader::new(&fixture.topics);
-        // Start and kill the relay several times: during the backfill, during the slot's creation, and once it streams.
+        // Start and kill the relay several times: during the backfill, during the slot's creation,
+        // and once it streams.
         let kills = small_unless_soak(5, 12);
         kill_during_switch_to_slot(&fixture.settings, &mut reader, kills).await;
         let _relay = Relay::streaming(&fixture.settings).await;
         history.merge(load.stop().await);
         let report =
             judge_topics(&history, read_all_committed(&history, &mut reader), &fixture.topics);
-        // A duplicate may differ from the original here, because one can come from the table and the other from the WAL.
+        // A duplicate may differ from the original here, because one can come from the table and
+        // the other from the WAL.
         Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
     }
 }
@@ -96,7 +105,8 @@ async fn existing_rows_are_sent_once(server: Server) {
     fixture.insert(21..=40).await;
     let history = load.stop().await;
     let mut reader = Reader::new(&fixture.topics);
-    // Expect one record for each event of the workload, and for each of the 40 events that this test inserted directly.
+    // Expect one record for each event of the workload, and for each of the 40 events that this
+    // test inserted directly.
     reader.read_count(history.len() + 40);
     assert_eq!(reader.read_to_end().len(), history.len() + 40);
 }
@@ -107,7 +117,8 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
     fixture.insert(1..=100).await;
     fixture.init(&["--existing", "send"]);
 
-    // The topic rejects every record with a past timestamp, so the relay halts in the middle of the backfill.
+    // The topic rejects every record with a past timestamp, so the relay halts in the middle of the
+    // backfill.
     let partitions = 1;
     let replicas = 1;
     fixture
@@ -131,11 +142,13 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
     assert_eq!(reader.read_to_end().len(), 101);
 }
 
-/// By default, `processed_at` says which rows a previous poller has sent. `--existing-where` gives another condition.
+/// By default, `processed_at` says which rows a previous poller has sent. `--existing-where` gives
+/// another condition.
 async fn only_rows_that_a_previous_poller_has_not_sent_are_backfilled(server: Server) {
     let columns =
         "seq bigserial, ADD COLUMN processed_at timestamptz, ADD COLUMN status text DEFAULT 'new'";
-    // Of the existing events 1 to 4, `processed_at` leaves 3 and 4 unsent, and `status` leaves 2 and 4. Event 5 is written later.
+    // Of the existing events 1 to 4, `processed_at` leaves 3 and 4 unsent, and `status` leaves 2
+    // and 4. Event 5 is written later.
     for (condition, expected) in [(None, [3, 4, 5]), (Some("status = 'new'"), [2, 4, 5])] {
         let fixture = Fixture::new(server, columns).await;
         fixture.insert(1..=4).await;
@@ -176,7 +189,8 @@ async fn existing_rows_are_skipped_by_default(server: Server) {
 async fn existing_rows_are_sent_in_physical_order_without_an_order_column(server: Server) {
     let fixture = Fixture::new(server, "filler text, ALTER COLUMN filler SET STORAGE PLAIN").await;
     fixture.insert(1..=2).await;
-    // Each filler row occupies one block. Together they span more than two scan queries, which read 512 blocks each.
+    // Each filler row occupies one block. Together they span more than two scan queries, which read
+    // 512 blocks each.
     let fill = "INSERT INTO outbox (aggregate_type, aggregate_id, type, filler)
                 SELECT 'order', 'a', 'filler', repeat('x', 7000) FROM generate_series(1, 1100)";
     fixture.database.sql().run(fill).await;

@@ -1,5 +1,5 @@
-//! Tests `retention` and `pgoutbox clean`: which rows and daily partitions are deleted, and why others are kept.
-//! This file holds what the submodules share.
+//! Tests `retention` and `pgoutbox clean`: which rows and daily partitions are deleted, and why
+//! others are kept. This file holds what the submodules share.
 
 mod concurrent_writers;
 mod daily_partitions;
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-/// The retention period. The cleaner's interval is derived from it, and this short period makes the cleaner run every few seconds.
+/// The retention period. The cleaner's interval is derived from it, and this short period makes the
+/// cleaner run every few seconds.
 const RETENTION_PERIOD: &str = "1m";
 
 /// Creates the partition `outbox_old`, which covers the three days before yesterday.
@@ -20,7 +21,8 @@ const CREATE_EXPIRED_PARTITION: &str = "DO $$ BEGIN EXECUTE format(
     date_trunc('day', now(), 'UTC') - interval '4 days',
     date_trunc('day', now(), 'UTC') - interval '1 day'); END $$";
 
-/// Runs `pgoutbox clean --json`, and returns its report on the first table, or null if it reports on none.
+/// Runs `pgoutbox clean --json`, and returns its report on the first table, or null if it reports
+/// on none.
 fn clean(settings: &Settings, arguments: &[&str]) -> Value {
     let arguments: Vec<&str> = arguments.iter().copied().chain(["--json"]).collect();
     let output = tokio::task::block_in_place(|| Relay::command(settings, "clean", &arguments));

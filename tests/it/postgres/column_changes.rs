@@ -1,5 +1,6 @@
-//! Tests migrations that rename, replace or drop the outbox's columns. Consumers must get the same records, in the same order, as
-//! they would without the migration. That includes parked, scheduled and resent events.
+//! Tests migrations that rename, replace or drop the outbox's columns. Consumers must get the same
+//! records, in the same order, as they would without the migration. That includes parked, scheduled
+//! and resent events.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -9,8 +10,9 @@
 //! | `replacements` | Tests added and replaced columns that need no decision |
 //! | `holds` | Tests the migrations after which events wait for the setting `former_columns` |
 
-/// Registers each `async fn name(fixture: Fixture)` as the tests `name::wal` and `name::polling`. Each test calls the function twice:
-/// the relay first runs through the migrations, and is then down during them.
+/// Registers each `async fn name(fixture: Fixture)` as the tests `name::wal` and `name::polling`.
+/// Each test calls the function twice: the relay first runs through the migrations, and is then
+/// down during them.
 macro_rules! in_each_mode {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {

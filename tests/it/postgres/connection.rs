@@ -1,5 +1,6 @@
-//! Tests the relay's SQL and replication connections to PostgreSQL: TLS, authentication, connection strings, failover, and
-//! independence from the server's settings. This file holds what the submodules share.
+//! Tests the relay's SQL and replication connections to PostgreSQL: TLS, authentication, connection
+//! strings, failover, and independence from the server's settings. This file holds what the
+//! submodules share.
 
 mod server_settings;
 mod failover;
@@ -18,7 +19,8 @@ use crate::support::{Database, Settings, Sql, Topics, kafka_brokers, wait_until}
 /// The `application_name` of the connections that these tests open directly.
 const APPLICATION_NAME: &str = "pgoutbox tests";
 
-/// Returns the settings of a relay named `orders` that connects to `url` and prints its events, so it needs no broker.
+/// Returns the settings of a relay named `orders` that connects to `url` and prints its events, so
+/// it needs no broker.
 fn settings_for_url(database: &Database, url: &str) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "connection"))
         .with("source.postgres.url", url)
@@ -36,7 +38,8 @@ async fn connect_both(url: &str) -> (SqlSession, Connection) {
     (sql_session, tokio::task::spawn_blocking(replication).await.unwrap())
 }
 
-/// Returns the failures of an SQL connection and a replication connection, in that order. Panics if either succeeds.
+/// Returns the failures of an SQL connection and a replication connection, in that order. Panics if
+/// either succeeds.
 async fn connection_failures(url: &str) -> [Failure; 2] {
     let password = None;
     let settings = ConnectionSettings::parse(url, password).unwrap();
@@ -47,8 +50,9 @@ async fn connection_failures(url: &str) -> [Failure; 2] {
     [sql_failure, tokio::task::spawn_blocking(replication).await.unwrap()]
 }
 
-/// Waits until the relay has exactly three connections, and returns whether each uses TLS. The SQL sessions of the WAL guard
-/// and the slot monitor come first, and the replication connection is last.
+/// Waits until the relay has exactly three connections, and returns whether each uses TLS. The SQL
+/// sessions of the WAL guard and the slot monitor come first, and the replication connection is
+/// last.
 async fn tls_use_per_connection(sql: &Sql) -> [bool; 3] {
     wait_until("three connections", async || {
         let query = "SELECT s.ssl FROM pg_stat_ssl s JOIN pg_stat_activity a USING (pid)

@@ -1,7 +1,8 @@
-//! Records the bytes that real PostgreSQL servers send on a replication connection, as seed inputs for the fuzzers.
+//! Records the bytes that real PostgreSQL servers send on a replication connection, as seed inputs
+//! for the fuzzers.
 //!
-//! Everything before the server's CopyBothResponse goes to `fuzz/seeds/login`, and the rest to `fuzz/seeds/stream`.
-//! To regenerate the seeds, run:
+//! Everything before the server's CopyBothResponse goes to `fuzz/seeds/login`, and the rest to
+//! `fuzz/seeds/stream`. To regenerate the seeds, run:
 //!
 //! ```text
 //! dev/with-services fuzz postgres -- dev/run-tests --features sabotage --test it -- --ignored servers_are_recorded
@@ -21,9 +22,10 @@ use tokio::task::spawn_blocking;
 
 use crate::support::{Database, Server};
 
-/// Statements that produce each kind of pgoutput message, with values of many types. One value is long enough to be
-/// TOASTed, and another is four times as long, to exercise the handling of oversized rows.
-/// A logical message with the prefix `end` comes last, and tells the recording to stop.
+/// Statements that produce each kind of pgoutput message, with values of many types. One value is
+/// long enough to be TOASTed, and another is four times as long, to exercise the handling of
+/// oversized rows. A logical message with the prefix `end` comes last, and tells the recording to
+/// stop.
 const WORKLOAD_SQL: &str = r#"
     CREATE TYPE mood AS ENUM ('sad', 'glad');
     CREATE DOMAIN cents AS int8;
@@ -82,7 +84,8 @@ async fn servers_are_recorded() {
     }
 }
 
-/// Starts replication with `start_command`, and reads until the first keepalive after the workload's last message.
+/// Starts replication with `start_command`, and reads until the first keepalive after the
+/// workload's last message.
 fn stream_to_end(url: &str, start_command: &str) {
     // The password comes from the URL, and the server's own `wal_sender_timeout` applies.
     let settings = Settings::parse(url, /* password */ None).unwrap();
@@ -101,7 +104,8 @@ fn stream_to_end(url: &str, start_command: &str) {
     loop {
         while let Some(frame) = stream.next_frame().unwrap() {
             match frame {
-                // This is a logical message (`M`) with the NUL-terminated prefix `end` and a 32-bit content length of 0.
+                // This is a logical message (`M`) with the NUL-terminated prefix `end` and a 32-bit
+                // content length of 0.
                 Frame::Data(message)
                     if message.starts_with(b"M") && message.ends_with(b"end\0\0\0\0\0") =>
                 {
@@ -116,8 +120,8 @@ fn stream_to_end(url: &str, start_command: &str) {
     }
 }
 
-/// Starts a proxy that forwards one connection to `server_port`. Returns the proxy's port, and a thread that yields all
-/// bytes from the server once the connection has closed.
+/// Starts a proxy that forwards one connection to `server_port`. Returns the proxy's port, and a
+/// thread that yields all bytes from the server once the connection has closed.
 fn start_recording_proxy(server_port: u16) -> (u16, JoinHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy_port = listener.local_addr().unwrap().port();
@@ -145,15 +149,16 @@ fn start_recording_proxy(server_port: u16) -> (u16, JoinHandle<Vec<u8>>) {
 /// Splits a recording into a login seed and a stream seed, and writes each to a file called `name`.
 fn write_seeds(server_bytes: &[u8], name: &str) {
     let mut server_bytes = server_bytes.to_vec();
-    // The server echoes the client's random SCRAM nonce after `r=`. The nonce differs on each login, so replace it with
-    // a placeholder of the same length that the fuzzer recognizes.
+    // The server echoes the client's random SCRAM nonce after `r=`. The nonce differs on each
+    // login, so replace it with a placeholder of the same length that the fuzzer recognizes.
     if let Some(attribute_start) = server_bytes.windows(2).position(|part| part == b"r=") {
         let nonce_start = attribute_start + 2;
         server_bytes
             .splice(nonce_start..nonce_start + NONCE_PLACEHOLDER.len(), NONCE_PLACEHOLDER.bytes());
     }
 
-    // Find CopyBothResponse (`W`). Each message has a type byte, and then a 32-bit length that excludes the type byte.
+    // Find CopyBothResponse (`W`). Each message has a type byte, and then a 32-bit length that
+    // excludes the type byte.
     let mut stream_start = 0;
     while server_bytes[stream_start] != b'W' {
         let length = server_bytes[stream_start + 1..stream_start + 5].try_into().unwrap();

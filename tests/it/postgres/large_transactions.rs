@@ -1,11 +1,12 @@
 //! Tests transactions that exceed `logical_decoding_work_mem`.
 //!
-//! By default, the relay uses pgoutput protocol 1, and the server spills such a transaction to disk. With
-//! `large_transactions: stream`, it uses protocol 2 and discards the streamed changes. If they may include an event, it
-//! *falls back* to protocol 1 and reads the transaction again.
+//! By default, the relay uses pgoutput protocol 1, and the server spills such a transaction to
+//! disk. With `large_transactions: stream`, it uses protocol 2 and discards the streamed changes.
+//! If they may include an event, it *falls back* to protocol 1 and reads the transaction again.
 //!
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. It uses the connection
-//! of `database.sql()`, so it joins a transaction that is open there. `with_short_waits` shortens the relay's backoff.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`. It uses the connection of `database.sql()`, so it joins a transaction that is open
+//! there. `with_short_waits` shortens the relay's backoff.
 
 // Tests that the relay keeps its connection to a walsender that is too busy to reply.
 mod busy_walsender;
@@ -21,7 +22,8 @@ on_postgres!(status_reports_spill_files_and_suggests_streaming);
 const BULK_INSERT: &str = "INSERT INTO other SELECT generate_series(1, 3000)";
 const FALLBACK_LOG_MESSAGE: &str = "falling back to pgoutput protocol 1";
 
-/// Starts a server with minimal decoding memory and the table `other`, whose long values are stored uncompressed.
+/// Starts a server with minimal decoding memory and the table `other`, whose long values are stored
+/// uncompressed.
 async fn start_server(server: Server) -> (PrivatePostgres, Database, Settings) {
     let options = [
         ("logical_decoding_work_mem", "64kB"),
@@ -40,7 +42,8 @@ fn with_streamed_transactions(settings: &Settings) -> Settings {
     settings.clone().with("source.postgres.large_transactions", "stream")
 }
 
-/// Creates the outbox and starts a relay. Returns once the relay has delivered and confirmed an initial event.
+/// Creates the outbox and starts a relay. Returns once the relay has delivered and confirmed an
+/// initial event.
 async fn start_relay_and_deliver_one_event(database: &Database, settings: &Settings) -> Relay {
     database.create_outbox().await;
     Relay::init(settings, &database.admin_url());
@@ -64,8 +67,8 @@ async fn wait_for_output(settings: &Settings, command: &str, words: &str) {
 
 async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
-    // The relay reconnects if it stalls for half of `wal_sender_timeout`, which is 8 s on this server. This test expects no
-    // reconnect, so use a timeout that also suits a busy machine.
+    // The relay reconnects if it stalls for half of `wal_sender_timeout`, which is 8 s on this
+    // server. This test expects no reconnect, so use a timeout that also suits a busy machine.
     let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
     let mut relay =
         start_relay_and_deliver_one_event(&database, &with_streamed_transactions(&settings)).await;
@@ -81,7 +84,8 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         // Each earlier round has logged one fallback, and this round none so far.
         assert_eq!(relay.log().matches(FALLBACK_LOG_MESSAGE).count(), round);
 
-        // A large transaction with an event causes a fallback, which ends once the slot has passed it.
+        // A large transaction with an event causes a fallback, which ends once the slot has passed
+        // it.
         database.insert("order", "a", 1).await;
         sql.run(&format!("BEGIN; {BULK_INSERT}")).await;
         database.insert("order", "a", 2).await;
@@ -110,12 +114,14 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
 
 async fn status_reports_spill_files_and_suggests_streaming(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
-    // The relay's role, which has the database's name, needs this privilege to list the spill files.
+    // The relay's role, which has the database's name, needs this privilege to list the spill
+    // files.
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let mut relay = start_relay_and_deliver_one_event(&database, &settings).await;
     let job = database.connect().await;
     job.run(&format!("BEGIN; {BULK_INSERT}")).await;
-    // This commit flushes the WAL, so the walsender decodes the open transaction, whose 3,000 rows spill more than 200 kB.
+    // This commit flushes the WAL, so the walsender decodes the open transaction, whose 3,000 rows
+    // spill more than 200 kB.
     database.insert("order", "a", 1).await;
     relay
         .wait_status("the files", |status| {

@@ -1,7 +1,8 @@
-//! Tests the slot monitor: its metrics, the privileges that they need, and whether its warnings are timely and accurate.
+//! Tests the slot monitor: its metrics, the privileges that they need, and whether its warnings are
+//! timely and accurate.
 //!
-//! The monitor samples the slot periodically, and `/status` shows its latest *report* under the key `monitor`.
-//! This file holds what the submodules share.
+//! The monitor samples the slot periodically, and `/status` shows its latest *report* under the key
+//! `monitor`. This file holds what the submodules share.
 
 mod metrics;
 mod warnings;
@@ -18,7 +19,8 @@ use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_un
 /// A short value for `monitor.interval`, so that tests do not wait long for the next sample.
 const SAMPLE_INTERVAL: &str = "200ms";
 
-/// Waits for a report that satisfies `condition`, and returns it. `description` appears in the timeout message.
+/// Waits for a report that satisfies `condition`, and returns it. `description` appears in the
+/// timeout message.
 async fn wait_report(
     relay: &Relay,
     description: &str,
@@ -33,13 +35,15 @@ async fn wait_report(
     .await
 }
 
-/// Returns whether an entry of `report[list]`, such as one of its `warnings`, contains all of `words`.
+/// Returns whether an entry of `report[list]`, such as one of its `warnings`, contains all of
+/// `words`.
 fn has_entry_containing(report: &Value, list: &str, words: &[&str]) -> bool {
     let lines = report[list].as_array().unwrap().iter().map(|line| line.as_str().unwrap());
     lines.into_iter().any(|line| words.iter().all(|word| line.contains(word)))
 }
 
-/// A private server and a relay whose broker is unreachable. The relay never reads its slot, which therefore never advances.
+/// A private server and a relay whose broker is unreachable. The relay never reads its slot, which
+/// therefore never advances.
 struct StalledSlot {
     relay: Relay,
     database: Database,
@@ -47,7 +51,8 @@ struct StalledSlot {
 }
 
 impl StalledSlot {
-    /// Starts the server and the relay. Also creates the table `other`, in which tests can write without producing an event.
+    /// Starts the server and the relay. Also creates the table `other`, in which tests can write
+    /// without producing an event.
     async fn start(
         server: Server,
         server_settings: &[(&str, &str)],

@@ -1,11 +1,13 @@
 //! Tests the store's functions for the table `pgoutbox.parked` directly, without a running relay.
 //!
-//! A *queue* is the parked events of one ordering key. The *holder* is the relay that last raised the fencing
-//! epoch, and only it may write. The column `fate` has an event's state: parked, dead, skipped or halted. A *halted* row is
-//! only a copy of an event at which the relay has halted, and which the slot will deliver again.
+//! A *queue* is the parked events of one ordering key. The *holder* is the relay that last raised
+//! the fencing epoch, and only it may write. The column `fate` has an event's state: parked, dead,
+//! skipped or halted. A *halted* row is only a copy of an event at which the relay has halted, and
+//! which the slot will deliver again.
 //!
-//! The *epoch* is a counter in `pgoutbox.relay` that each takeover raises, and that each write checks. A place is displayed as
-//! `<commit LSN>:<index>`, such as `0/7:3`. The error codes of the rejections are arbitrary.
+//! The *epoch* is a counter in `pgoutbox.relay` that each takeover raises, and that each write
+//! checks. A place is displayed as `<commit LSN>:<index>`, such as `0/7:3`. The error codes of the
+//! rejections are arbitrary.
 //!
 //! - `operator` tests the queries behind `pgoutbox parked`.
 //! - `rerouting` tests that events move to other queues after a change of routes.
@@ -80,13 +82,15 @@ impl Fixture {
         self.database.sql()
     }
 
-    /// Parks the events, and returns the places of those that could not be stored. An empty result means success.
+    /// Parks the events, and returns the places of those that could not be stored. An empty result
+    /// means success.
     async fn park(&self, events: &[ParkedEvent]) -> Vec<Place> {
         parked::park(&self.session, &self.holder, events).await.unwrap().missing
     }
 
-    /// Loads one page from each of `first_places` onward within its queue, with up to `max_rows` events per page and
-    /// `max_bytes` in total. Returns each page's events, and the place at which its queue continues, if it does.
+    /// Loads one page from each of `first_places` onward within its queue, with up to `max_rows`
+    /// events per page and `max_bytes` in total. Returns each page's events, and the place at
+    /// which its queue continues, if it does.
     async fn load_pages(
         &self,
         first_places: &[Place],
@@ -102,7 +106,8 @@ impl Fixture {
         pages.into_iter().map(|page| (page.events, page.next)).collect()
     }
 
-    /// Builds an outbox event with the ID `e-<place>`. Its ordering key is (`order`, `key`), or absent if `key` is `None`.
+    /// Builds an outbox event with the ID `e-<place>`. Its ordering key is (`order`, `key`), or
+    /// absent if `key` is `None`.
     fn event(&self, place: Place, key: Option<&str>) -> ParkedEvent {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let payload = format!("{{\"at\": \"{place}\"}}");
@@ -115,7 +120,8 @@ impl Fixture {
         parked_event(place, event, &id, key)
     }
 
-    /// Builds a row with text columns of these names. With an empty `schema`, `table` is the prefix of a logical message.
+    /// Builds a row with text columns of these names. With an empty `schema`, `table` is the prefix
+    /// of a logical message.
     fn row<const N: usize>(
         &self,
         schema: &str,
@@ -140,12 +146,14 @@ async fn connect_as_admin(database: &Database) -> SqlSession {
     postgres::connect(&settings, "pgoutbox tests").await.unwrap()
 }
 
-/// Returns the place of the event at index `ordinal` in the transaction that commits at the LSN `commit`.
+/// Returns the place of the event at index `ordinal` in the transaction that commits at the LSN
+/// `commit`.
 fn place_at(commit: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(commit), ordinal }
 }
 
-/// Wraps a row as a parked event with an arbitrary commit time. `key` has the nullable parts of its ordering key, if any.
+/// Wraps a row as a parked event with an arbitrary commit time. `key` has the nullable parts of its
+/// ordering key, if any.
 fn parked_event(
     place: Place,
     event: OutboxEvent,
@@ -201,7 +209,8 @@ async fn only_the_latest_holder_can_write(server: Server) {
     let copies = "SELECT count(*) FROM pgoutbox.parked WHERE fate = 'halted'";
     assert_eq!(fixture.sql().value(copies).await.unwrap(), "0");
 
-    // The former holder can neither park nor remove events. The class `Definite` means that a retry cannot help.
+    // The former holder can neither park nor remove events. The class `Definite` means that a retry
+    // cannot help.
     let late = [fixture.event(place_at(9, 2), Some("1"))];
     let failure = parked::park(&fixture.session, &fixture.holder, &late).await.unwrap_err();
     assert_eq!((failure.error_code(), failure.class()), (Some(EPOCH_LOST), FailureClass::Definite));
@@ -222,7 +231,8 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
         .map(|(commit, ordinal)| fixture.event(place_at(commit, ordinal), Some("1")))
         .into();
     events.push(fixture.event(place_at(8, 2), Some("2")));
-    // This event has the lowest place, so it heads the queue of key 1, and the queue reports its rejection.
+    // This event has the lowest place, so it heads the queue of key 1, and the queue reports its
+    // rejection.
     events[2].refusal = Some(rejection_with_code("29"));
     fixture.park(&events).await;
 
@@ -251,7 +261,8 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
         ]
     );
 
-    // A page can start in the middle of a queue, and has at least one event even with a limit of one byte.
+    // A page can start in the middle of a queue, and has at least one event even with a limit of
+    // one byte.
     let max_bytes = 1;
     let (events, next) =
         fixture.load_pages(&[place_at(8, 0), other], AMPLE_PAGE_ROWS, max_bytes).await.remove(0);
@@ -275,7 +286,8 @@ async fn each_event_without_a_key_has_its_own_queue(server: Server) {
     assert_eq!((places(&page), next), (vec![place_at(7, 0)], None));
 }
 
-/// A configuration change can give another event the same place, so the ID must also match for an event to count as stored.
+/// A configuration change can give another event the same place, so the ID must also match for an
+/// event to count as stored.
 async fn an_event_that_is_parked_twice_is_stored_once(server: Server) {
     let fixture = Fixture::new(server).await;
     // Parking the event again only updates its rejection.
@@ -295,15 +307,17 @@ async fn an_event_that_is_parked_twice_is_stored_once(server: Server) {
     .unwrap();
     assert_eq!(fixture.sql().value(code).await.unwrap(), "9");
 
-    // Another event can take the place only once the first is a dead letter. The dead letter stays dead if it is parked again.
+    // Another event can take the place only once the first is a dead letter. The dead letter stays
+    // dead if it is parked again.
     let other_event = ParkedEvent { id: "other".to_owned(), ..event.clone() };
     assert_eq!(fixture.park(std::slice::from_ref(&other_event)).await, [place_at(7, 0)]);
     let dead = ParkedEvent { state: ParkedState::Dead, ..event.clone() };
     assert_eq!(fixture.park(&[dead]).await, []);
     assert_eq!(fixture.park(&[other_event, event]).await, []);
 
-    // `settled_since` lists the stored events that commit at or after an LSN, so it returns both for LSN 7, and none for LSN 8.
-    // Removing their place then deletes only the parked event, and keeps the dead letter.
+    // `settled_since` lists the stored events that commit at or after an LSN, so it returns both
+    // for LSN 7, and none for LSN 8. Removing their place then deletes only the parked event,
+    // and keeps the dead letter.
     let fates = "SELECT string_agg(id || ' ' || fate, ', ' ORDER BY id) FROM pgoutbox.parked";
     assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
     let kept = parked::settled_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();

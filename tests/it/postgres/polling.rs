@@ -1,8 +1,8 @@
-//! Tests polling (`source.postgres.mode: table`). This file holds the shared fixture, and functions that kill a relay while
-//! it switches from reading the tables to streaming from a slot.
+//! Tests polling (`source.postgres.mode: table`). This file holds the shared fixture, and functions
+//! that kill a relay while it switches from reading the tables to streaming from a slot.
 //!
-//! The relay's role and its `slot` setting have the name of the test's database. `reader.read_count(n)` waits until the Kafka topics have
-//! `n` records in total.
+//! The relay's role and its `slot` setting have the name of the test's database.
+//! `reader.read_count(n)` waits until the Kafka topics have `n` records in total.
 
 mod backlog;
 mod crashes;
@@ -24,12 +24,14 @@ use crate::support::{
     wait_while_progressing,
 };
 
-/// The log message that begins each phase of the switch to a slot. The first phase, which reads the tables, begins with the
-/// process. Its message is therefore the empty string, which every log contains.
+/// The log message that begins each phase of the switch to a slot. The first phase, which reads the
+/// tables, begins with the process. Its message is therefore the empty string, which every log
+/// contains.
 const SWITCH_PHASES: [&str; 4] =
     ["", "slot creation started", "slot creation finished", "replication started"];
 
-/// Starts and kills a relay `kills` times. The kills are spread evenly over the phases of the switch, in order.
+/// Starts and kills a relay `kills` times. The kills are spread evenly over the phases of the
+/// switch, in order.
 pub(crate) async fn kill_during_switch_to_slot(
     settings: &Settings,
     reader: &mut Reader,
@@ -41,7 +43,8 @@ pub(crate) async fn kill_during_switch_to_slot(
     }
 }
 
-/// Starts a relay, and kills it after it has reached at least `SWITCH_PHASES[phase]` and up to 99 more events have arrived.
+/// Starts a relay, and kills it after it has reached at least `SWITCH_PHASES[phase]` and up to 99
+/// more events have arrived.
 async fn kill_in_phase(phase: usize, settings: &Settings, reader: &mut Reader) {
     let mut relay = Relay::start(settings);
     wait_until(SWITCH_PHASES[phase], async || {
@@ -49,15 +52,16 @@ async fn kill_in_phase(phase: usize, settings: &Settings, reader: &mut Reader) {
         SWITCH_PHASES[phase..].iter().any(|words| log.contains(words)).then_some(())
     })
     .await;
-    // The phases around the slot's creation are so short that they could end during a wait for events. After the first phase, half of
-    // the kills therefore happen at once.
+    // The phases around the slot's creation are so short that they could end during a wait for
+    // events. After the first phase, half of the kills therefore happen at once.
     let kill_immediately = phase > 0 && rand::rng().random_bool(0.5);
     let extra_events = if kill_immediately { 0 } else { rand::rng().random_range(0..100) };
     reader.read_count(reader.records().len() + extra_events);
     relay.kill();
 }
 
-/// An outbox that is set up for polling by transaction ID, for a relay whose role lacks `REPLICATION`.
+/// An outbox that is set up for polling by transaction ID, for a relay whose role lacks
+/// `REPLICATION`.
 pub(crate) struct PolledOutbox {
     pub(crate) database: Database,
     pub(crate) topics: Topics,
@@ -84,18 +88,21 @@ impl PolledOutbox {
         Self { database, topics, settings }
     }
 
-    /// Waits until the stored progress counts every existing row as processed. Waiting for that progress to reach the server's current
-    /// snapshot could take an hour, because the relay rarely stores its progress while no events are written.
+    /// Waits until the stored progress counts every existing row as processed. Waiting for that
+    /// progress to reach the server's current snapshot could take an hour, because the relay
+    /// rarely stores its progress while no events are written.
     pub(crate) async fn wait_settled(&self) {
-        // The first result column is true once the stored progress, the snapshot `published_to`, sees every row and no table is
-        // pinned. The JSON in `polled` lists the pinned tables under `held`.
+        // The first result column is true once the stored progress, the snapshot `published_to`,
+        // sees every row and no table is pinned. The JSON in `polled` lists the pinned
+        // tables under `held`.
         let query = format!(
             "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
                     AND polled::jsonb->'held' = '{{}}', published_to, polled
              FROM pgoutbox.relay WHERE slot = '{}'",
             self.database.name()
         );
-        // This wait times out only if its `Err` value stops changing. The query returns its other two columns for that purpose.
+        // This wait times out only if its `Err` value stops changing. The query returns its other
+        // two columns for that purpose.
         wait_while_progressing("every row to be settled", async || {
             let row = self.database.sql().rows(&query).await.remove(0);
             if row[0].as_deref() == Some("t") { Ok(()) } else { Err(row) }

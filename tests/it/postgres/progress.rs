@@ -1,8 +1,10 @@
-//! Tests the stored progress per table, whose rules are in docs/internals/design.md under "Stored state".
+//! Tests the stored progress per table, whose rules are in docs/internals/design.md under "Stored
+//! state".
 //!
-//! Most tests are *scenarios*: functions that take a fixture, and return an `Err` if the relay violates a guarantee.
-//! A scenario may name a *fault*, which is a sabotage that disables the rule under test. `fixture` provides a private PostgreSQL server with
-//! an outbox, which is relayed to standard output.
+//! Most tests are *scenarios*: functions that take a fixture, and return an `Err` if the relay
+//! violates a guarantee. A scenario may name a *fault*, which is a sabotage that disables the rule
+//! under test. `fixture` provides a private PostgreSQL server with an outbox, which is relayed to
+//! standard output.
 //!
 //! | Module | Tests |
 //! |---|---|
@@ -33,8 +35,9 @@
 
 use self::fixture::run as run_scenario;
 
-/// Registers each `async fn(Fixture) -> ScenarioResult` as the test `<function>::holds`, which runs it with a new server and
-/// outbox. With `unless "fault"`, it adds a second test, which enables that sabotage and requires the scenario to fail.
+/// Registers each `async fn(Fixture) -> ScenarioResult` as the test `<function>::holds`, which runs
+/// it with a new server and outbox. With `unless "fault"`, it adds a second test, which enables
+/// that sabotage and requires the scenario to fail.
 macro_rules! scenarios {
     ($($name:ident $(unless $fault:literal)?),* $(,)?) => {$(
         mod $name {

@@ -20,27 +20,30 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-/// An outbox with serial IDs, and the settings of its relay. The relay prints events of the type `order`, and drops those
-/// of the type `audit`. Other types have no route, so they are parked.
+/// An outbox with serial IDs, and the settings of its relay. The relay prints events of the type
+/// `order`, and drops those of the type `audit`. Other types have no route, so they are parked.
 struct Outbox {
     database: Database,
     settings: Settings,
 }
 
 impl Outbox {
-    /// Creates a database and its outbox table, without running `init`. `extra_columns` is empty or starts with a comma,
-    /// and `table_options` follows the column list, as `PARTITION BY` does.
+    /// Creates a database and its outbox table, without running `init`. `extra_columns` is empty or
+    /// starts with a comma, and `table_options` follows the column list, as `PARTITION BY`
+    /// does.
     async fn create_with_ddl(server: Server, extra_columns: &str, table_options: &str) -> Self {
         Self::create_in(Database::create(server, "receipts").await, extra_columns, table_options)
             .await
     }
 
-    /// Creates an outbox that has only the standard columns and no primary key, without running `init`.
+    /// Creates an outbox that has only the standard columns and no primary key, without running
+    /// `init`.
     async fn uninitialized(server: Server) -> Self {
         Self::create_with_ddl(server, /* extra_columns */ "", /* table_options */ "").await
     }
 
-    /// Creates the outbox table in an existing database. The other parameters are those of `create_with_ddl`.
+    /// Creates the outbox table in an existing database. The other parameters are those of
+    /// `create_with_ddl`.
     async fn create_in(database: Database, extra_columns: &str, table_options: &str) -> Self {
         let routes = json!([{"sink": "out", "match": {"event_type": "order"}}, {"drop": true, "match": {"event_type": "audit"}}]);
         let settings =
@@ -86,8 +89,8 @@ impl Outbox {
         self.run_sql(&insert_row_sql("outbox", id, event_type, key)).await;
     }
 
-    /// Runs `pgoutbox` with the space-separated arguments in `line`. Returns its exit code, and its standard output
-    /// followed by its standard error.
+    /// Runs `pgoutbox` with the space-separated arguments in `line`. Returns its exit code, and its
+    /// standard output followed by its standard error.
     fn run_command(&self, line: &str) -> (i32, String) {
         let words: Vec<_> = line.split(' ').collect();
         let output =
@@ -108,7 +111,8 @@ impl Outbox {
         );
     }
 
-    /// Runs a command with `--json`, and parses the JSON value at the start of its output. An error message may follow it.
+    /// Runs a command with `--json`, and parses the JSON value at the start of its output. An error
+    /// message may follow it.
     #[track_caller]
     fn command_json(&self, line: &str) -> Value {
         let (_, text) = self.run_command(&format!("{line} --json"));
@@ -116,7 +120,8 @@ impl Outbox {
         first.and_then(Result::ok).unwrap_or_else(|| panic!("`{line}`: {text}"))
     }
 
-    /// Returns the state that `pgoutbox trace` reports for an event, such as `delivered` or `parked`.
+    /// Returns the state that `pgoutbox trace` reports for an event, such as `delivered` or
+    /// `parked`.
     #[track_caller]
     fn traced_state(&self, id: u32) -> Value {
         self.command_json(&format!("trace {id}"))["events"][0]["state"].clone()
@@ -125,10 +130,13 @@ impl Outbox {
     /// Waits until the stored progress of every shard covers all rows.
     async fn wait_processed(&self) {
         let xid = self.query_value("SELECT max(xid) FROM outbox").await;
-        // Each shard stores its state in the row `<slot>/state`, in two JSON columns whose names do not describe this use:
+        // Each shard stores its state in the row `<slot>/state`, in two JSON columns whose names do
+        // not describe this use:
         //
-        // - `polled` has the progress, a snapshot in which the newest row's transaction must be visible.
-        // - `resend` has an entry per table. No table may be pinned, because the progress would not apply to it.
+        // - `polled` has the progress, a snapshot in which the newest row's transaction must be
+        //   visible.
+        // - `resend` has an entry per table. No table may be pinned, because the progress would not
+        //   apply to it.
         let query = format!(
             "SELECT bool_and(pg_visible_in_snapshot('{xid}', (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
                              AND NOT jsonb_path_exists(resend, '$.tables.*.pin'))
@@ -147,8 +155,9 @@ impl Outbox {
         .await;
     }
 
-    /// Inserts an *unaccounted* row, which counts as processed but has no receipt. The row copies the table's oldest `xid`, so the
-    /// stored progress already covers it and no poll reads it. For that to work, the table's oldest row must be processed.
+    /// Inserts an *unaccounted* row, which counts as processed but has no receipt. The row copies
+    /// the table's oldest `xid`, so the stored progress already covers it and no poll reads it.
+    /// For that to work, the table's oldest row must be processed.
     async fn insert_unaccounted_row(&self, table: &str, id: u32) {
         self.run_sql(&format!(
             "INSERT INTO {table} (id, payload, xid) SELECT {id}, '{id}', min(xid) FROM {table}"
@@ -167,7 +176,8 @@ impl Outbox {
             .collect()
     }
 
-    /// Repeats `pgoutbox clean` until only the rows in `remaining` are left. It lists ascending IDs, separated by spaces.
+    /// Repeats `pgoutbox clean` until only the rows in `remaining` are left. It lists ascending
+    /// IDs, separated by spaces.
     async fn clean_until_remaining_ids(&self, remaining: &str) {
         wait_until(&format!("only the rows `{remaining}` to remain"), async || {
             self.assert_exit_and_output("clean --keep 1ms", 0, &[]);
@@ -179,7 +189,8 @@ impl Outbox {
     }
 }
 
-/// The definitions of the outbox's columns besides `id`. `xid` is the inserting transaction, by which polling finds new rows.
+/// The definitions of the outbox's columns besides `id`. `xid` is the inserting transaction, by
+/// which polling finds new rows.
 const COLUMNS_WITHOUT_ID: &str =
     "aggregate_type text DEFAULT 'order', aggregate_id text, type text DEFAULT 'order', payload text,
     created_at timestamptz NOT NULL DEFAULT now(), xid xid8 DEFAULT pg_current_xact_id()";

@@ -1,6 +1,8 @@
-//! Tests that row data which PostgreSQL quotes in an error reaches neither the log nor an unauthenticated HTTP endpoint.
+//! Tests that row data which PostgreSQL quotes in an error reaches neither the log nor an
+//! unauthenticated HTTP endpoint.
 //!
-//! The setting `mode: table` selects polling, and `mark` names the status column. The publication has the name of the test's database.
+//! The setting `mode: table` selects polling, and `mark` names the status column. The publication
+//! has the name of the test's database.
 
 use serde_json::json;
 
@@ -16,12 +18,14 @@ on_postgres!(
 
 /// The value in each test's payload that must not leak.
 const SECRET: &str = "alice@private.example";
-/// The column list of an INSERT. Like the values below, it lacks the closing parenthesis, so that a test can extend it.
+/// The column list of an INSERT. Like the values below, it lacks the closing parenthesis, so that a
+/// test can extend it.
 const OPEN_COLUMN_LIST: &str = "(aggregate_type, aggregate_id, event_type, payload";
 const OPEN_VALUES_LIST: &str = "VALUES ('order', '1', 'a', '{\"to\": \"alice@private.example\"}'";
 
-/// Creates an outbox, and runs `init` with the settings that `adjust` returns. Also creates the trigger function
-/// `quote_row`, which quotes the whole row in a warning, and in an error with the code 55000.
+/// Creates an outbox, and runs `init` with the settings that `adjust` returns. Also creates the
+/// trigger function `quote_row`, which quotes the whole row in a warning, and in an error with the
+/// code 55000.
 async fn initialized_outbox(
     server: Server,
     adjust: impl FnOnce(Settings) -> Settings,
@@ -40,7 +44,8 @@ async fn initialized_outbox(
     (database, settings)
 }
 
-/// Runs a relay with debug logging until it logs a line with all of `words`. Asserts that `SECRET` has not leaked.
+/// Runs a relay with debug logging until it logs a line with all of `words`. Asserts that `SECRET`
+/// has not leaked.
 async fn expect_redacted(settings: &Settings, words: &[&str]) {
     let mut relay =
         Relay::start_with(settings, /* arguments */ &[], &[("PGOUTBOX_LOG", "debug")]);
@@ -52,13 +57,15 @@ async fn expect_redacted(settings: &Settings, words: &[&str]) {
 
     relay.kill();
     let log = relay.whole_log();
-    // The output also has the events that the stdout sink has printed, which rightly contain their payloads.
+    // The output also has the events that the stdout sink has printed, which rightly contain their
+    // payloads.
     let mut lines = log.lines().filter(|line| !line.contains(r#""topic":"outbox.event.order""#));
     assert_eq!(lines.find(|line| line.contains(SECRET)), None);
 }
 
 async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
-    // The relay moves due rows from `pgoutbox.scheduled_outbox` to the outbox. This alert fires as soon as one such move fails.
+    // The relay moves due rows from `pgoutbox.scheduled_outbox` to the outbox. This alert fires as
+    // soon as one such move fails.
     let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
     let (database, settings) = initialized_outbox(server, |settings| {
         settings.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
@@ -66,7 +73,8 @@ async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
     .await;
 
     let sql = database.sql();
-    // The cast in this constraint fails with invalid_text_representation (22P02), whose message quotes the value.
+    // The cast in this constraint fails with invalid_text_representation (22P02), whose message
+    // quotes the value.
     sql.run("ALTER TABLE outbox ADD CONSTRAINT known CHECK ((payload ->> 'to')::int > 0)").await;
     sql.run(&format!("INSERT INTO pgoutbox.scheduled_outbox {OPEN_COLUMN_LIST}, deliver_at) {OPEN_VALUES_LIST}, now())"))
         .await;
@@ -76,7 +84,8 @@ async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
         sql.value("SELECT error FROM pgoutbox.scheduled_outbox").await.unwrap().contains(SECRET)
     );
 
-    // Now the cast succeeds, and the row causes a check_violation (23514). The log may name the constraint.
+    // Now the cast succeeds, and the row causes a check_violation (23514). The log may name the
+    // constraint.
     sql.run("UPDATE pgoutbox.scheduled_outbox SET payload = '{\"to\": 0}', error = NULL").await;
     expect_redacted(&settings, &["23514", "on `known`"]).await;
 }
@@ -98,8 +107,9 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
     expect_redacted(&settings, &["55000", "quote_row()"]).await;
 }
 
-/// The relay keeps the lines of an error's CONTEXT that name a PL/pgSQL function. For a JSON syntax error, the CONTEXT quotes part
-/// of the value instead, and the relay must not mistake that for such a line.
+/// The relay keeps the lines of an error's CONTEXT that name a PL/pgSQL function. For a JSON syntax
+/// error, the CONTEXT quotes part of the value instead, and the relay must not mistake that for
+/// such a line.
 async fn malformed_json_is_not_quoted(server: Server) {
     let (database, settings) = initialized_outbox(server, |settings| {
         settings
@@ -108,10 +118,12 @@ async fn malformed_json_is_not_quoted(server: Server) {
     })
     .await;
     let sql = database.sql();
-    // This constraint parses the invoice as JSON only when the relay marks the row, so the error occurs in the relay's UPDATE.
+    // This constraint parses the invoice as JSON only when the relay marks the row, so the error
+    // occurs in the relay's UPDATE.
     let check = "CHECK (sent_at IS NULL OR (payload ->> 'invoice')::jsonb IS NOT NULL)";
     sql.run(&format!("ALTER TABLE outbox ADD {check}")).await;
-    // The text contains `PL/`, as a line about a PL/pgSQL function does. Its cast fails with invalid_text_representation (22P02).
+    // The text contains `PL/`, as a line about a PL/pgSQL function does. Its cast fails with
+    // invalid_text_representation (22P02).
     let unterminated_string = format!("\"FV/PL/2026 {SECRET}");
     let payload = json!({"invoice": unterminated_string});
     sql.run(&format!(
@@ -134,8 +146,9 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
          INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
-    // A first relay processes the row, and `pgoutbox wait` waits for that. The row's `created_at` defaults to a day ago, so the next
-    // relay's cleaner tries to delete it. `with_short_waits` makes that relay retry sooner.
+    // A first relay processes the row, and `pgoutbox wait` waits for that. The row's `created_at`
+    // defaults to a day ago, so the next relay's cleaner tries to delete it. `with_short_waits`
+    // makes that relay retry sooner.
     let mut relay = Relay::streaming(&settings).await;
     assert!(Relay::command(&settings, "wait", &[]).status.success());
     relay.terminate().await;
@@ -144,12 +157,14 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
 
 async fn a_failed_row_filter_is_not_quoted(server: Server) {
     let (database, settings) = initialized_outbox(server, |settings| settings).await;
-    // The secret is not a time zone, so the filter fails with invalid_parameter_value (22023), which quotes it.
+    // The secret is not a time zone, so the filter fails with invalid_parameter_value (22023),
+    // which quotes it.
     let filter = "WHERE (timezone(payload ->> 'to', created_at) IS NOT NULL)";
     let name = database.name();
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox {filter}")).await;
     Relay::init(&settings, &database.admin_url());
-    // Let a relay start with the new filter before the row exists, so that the next relay meets the row in its replication stream.
+    // Let a relay start with the new filter before the row exists, so that the next relay meets the
+    // row in its replication stream.
     Relay::streaming(&settings).await.terminate().await;
     database
         .sql()

@@ -1,7 +1,9 @@
-//! Tests `pgoutbox resend`, which sends delivered events again while live events of the same keys flow.
+//! Tests `pgoutbox resend`, which sends delivered events again while live events of the same keys
+//! flow.
 //!
-//! This file holds the fixture and the functions that the submodules share. A resend's request and progress are stored
-//! as JSON in `pgoutbox.relay.resend`. Each test's slot has the name of its database.
+//! This file holds the fixture and the functions that the submodules share. A resend's request and
+//! progress are stored as JSON in `pgoutbox.relay.resend`. Each test's slot has the name of its
+//! database.
 //!
 //! | Module | Tests |
 //! |---|---|
@@ -33,7 +35,8 @@ use crate::support::{
 /// The header that the relay adds to resent records only.
 const RESENT_HEADER: &str = "pgoutbox-resent";
 
-/// An initialized outbox with Kafka topics for orders and payments. Each record has its row's creation time as its timestamp.
+/// An initialized outbox with Kafka topics for orders and payments. Each record has its row's
+/// creation time as its timestamp.
 struct Fixture {
     settings: Settings,
     topics: Topics,
@@ -58,7 +61,8 @@ impl Fixture {
         start_load(&self.database).await
     }
 
-    /// Commits events of one key, each in a transaction of its own. Event number N has the payload `{"n": N}`.
+    /// Commits events of one key, each in a transaction of its own. Event number N has the payload
+    /// `{"n": N}`.
     async fn insert_events(
         &self,
         aggregate_type: &str,
@@ -71,7 +75,8 @@ impl Fixture {
     }
 }
 
-/// Creates a database with the standard test outbox, and adds the identity column `seq`, by which a resend orders rows.
+/// Creates a database with the standard test outbox, and adds the identity column `seq`, by which a
+/// resend orders rows.
 async fn create_outbox_with_order_column(server: Server, name_hint: &str) -> Database {
     let database = Database::create(server, name_hint).await;
     database.create_outbox().await;
@@ -80,8 +85,8 @@ async fn create_outbox_with_order_column(server: Server, name_hint: &str) -> Dat
     database
 }
 
-/// Takes each record's timestamp from `created_at`, so that a resent record equals its original. The default is the commit
-/// time, which is known only when the row is streamed.
+/// Takes each record's timestamp from `created_at`, so that a resent record equals its original.
+/// The default is the commit time, which is known only when the row is streamed.
 fn with_row_timestamps(settings: Settings) -> Settings {
     settings.with("routes.0.timestamp", json!({"column": "created_at"}))
 }
@@ -92,7 +97,8 @@ async fn start_load(database: &Database) -> RunningWorkload {
     Workload { types, aggregates: 20, ..Workload::endless() }.start(database).await
 }
 
-/// Runs `pgoutbox resend` until it exits. Returns its standard output and standard error, as an `Err` if it failed.
+/// Runs `pgoutbox resend` until it exits. Returns its standard output and standard error, as an
+/// `Err` if it failed.
 fn try_resend(settings: &Settings, arguments: &[&str]) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| Relay::command(settings, "resend", arguments));
     let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
@@ -131,7 +137,8 @@ async fn is_resend_done(database: &Database) -> bool {
     database.sql().value(count_unfinished).await.as_deref() == Some("0")
 }
 
-/// Waits until the resend has ended. The wait times out only if the resend's stored progress stops changing.
+/// Waits until the resend has ended. The wait times out only if the resend's stored progress stops
+/// changing.
 async fn wait_resend_done(database: &Database) {
     wait_while_progressing("events to be sent again", async || {
         // This combines the number of sent events with the resend's position in the table. Only a change of the text matters.
@@ -142,7 +149,8 @@ async fn wait_resend_done(database: &Database) {
     .await;
 }
 
-/// Removes `RESENT_HEADER`, so that a resent record can be compared with its original. Returns whether it was present.
+/// Removes `RESENT_HEADER`, so that a resent record can be compared with its original. Returns
+/// whether it was present.
 fn remove_resent_header(delivery: &mut Delivery) -> bool {
     let headers = &mut delivery.content.headers;
     let before = headers.len();

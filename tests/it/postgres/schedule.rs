@@ -1,7 +1,8 @@
-//! Tests scheduled events, which the relay *moves* from a schedule table to the outbox once their `deliver_at` is due.
+//! Tests scheduled events, which the relay *moves* from a schedule table to the outbox once their
+//! `deliver_at` is due.
 //!
-//! The relay's role has only the privileges that `init` grants. The tests identify each event by its event type.
-//! This file also holds the fixture that the submodules share.
+//! The relay's role has only the privileges that `init` grants. The tests identify each event by
+//! its event type. This file also holds the fixture that the submodules share.
 
 mod columns;
 mod errors;
@@ -35,13 +36,14 @@ impl Fixture {
         Self::with_settings(server, |settings| settings).await
     }
 
-    /// Creates a database with the standard outbox, and runs `init` with the settings that `adjust` returns.
+    /// Creates a database with the standard outbox, and runs `init` with the settings that `adjust`
+    /// returns.
     async fn with_settings(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> Self {
         Self::with_setup_sql(server, /* setup_sql */ "", adjust).await
     }
 
-    /// Creates a database, runs `setup_sql` in it, and runs `init` with the settings that `adjust` returns.
-    /// Unless `setup_sql` creates an outbox table, `init` creates the standard one.
+    /// Creates a database, runs `setup_sql` in it, and runs `init` with the settings that `adjust`
+    /// returns. Unless `setup_sql` creates an outbox table, `init` creates the standard one.
     async fn with_setup_sql(
         server: Server,
         setup_sql: &str,
@@ -59,8 +61,9 @@ impl Fixture {
         Self::in_database(database)
     }
 
-    /// Creates a database on a private server, without running `init`. A test that keeps a transaction open needs such
-    /// a server, because every new slot on the same server waits for that transaction.
+    /// Creates a database on a private server, without running `init`. A test that keeps a
+    /// transaction open needs such a server, because every new slot on the same server waits
+    /// for that transaction.
     async fn uninitialized_on(postgres: &PrivatePostgres) -> Self {
         Self::in_database(Database::create_on(&postgres.cluster(), "schedule").await)
     }
@@ -75,12 +78,14 @@ impl Fixture {
         }
     }
 
-    /// Runs `pgoutbox init --create-table` as the administrator, and returns its output or its error.
+    /// Runs `pgoutbox init --create-table` as the administrator, and returns its output or its
+    /// error.
     fn init(&self) -> Result<String, String> {
         self.run_command("init", &["--create-table", "--url", &self.database.admin_url()])
     }
 
-    /// Runs a `pgoutbox` subcommand. Returns its standard output if it succeeds, and otherwise its standard error.
+    /// Runs a `pgoutbox` subcommand. Returns its standard output if it succeeds, and otherwise its
+    /// standard error.
     fn run_command(&self, name: &str, arguments: &[&str]) -> Result<String, String> {
         let output = Relay::command(&self.settings, name, arguments);
         let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -100,8 +105,8 @@ impl Fixture {
         self.add_events_for_key("k", types, delay).await;
     }
 
-    /// Schedules one event for each of the comma-separated `types`. `delay` is the SQL interval from now until they are
-    /// due, and is negative for overdue events.
+    /// Schedules one event for each of the comma-separated `types`. `delay` is the SQL interval
+    /// from now until they are due, and is negative for overdue events.
     async fn add_events_for_key(&self, key: &str, types: &str, delay: &str) {
         self.run_sql(&format!("INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', '{key}', unnest('{{{types}}}'::text[]), now() + '{delay}'")).await;
     }
@@ -118,7 +123,8 @@ impl Fixture {
     }
 }
 
-/// Waits until the relay has printed `count` events, and returns the types of the printed events in order.
+/// Waits until the relay has printed `count` events, and returns the types of the printed events in
+/// order.
 async fn wait_for_event_types(relay: &mut Relay, count: usize) -> Vec<Value> {
     relay
         .wait_printed(count)
@@ -134,7 +140,8 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     fixture.add_events("second", "-1 min").await;
     fixture.add_events("first", "-1 year").await;
 
-    // `pgoutbox wait` waits for the two overdue events, so it times out until a relay runs. It ignores the events due tomorrow.
+    // `pgoutbox wait` waits for the two overdue events, so it times out until a relay runs. It
+    // ignores the events due tomorrow.
     assert!(
         fixture.run_command("wait", &["--timeout", "1ms"]).unwrap_err().contains(SCHEDULE_TABLE)
     );
@@ -152,11 +159,13 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     };
     assert_eq!(traced_state(), "scheduled");
 
-    // Cancel one event, and bring `later` forward. It must not enter the outbox before its new time.
+    // Cancel one event, and bring `later` forward. It must not enter the outbox before its new
+    // time.
     fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
     let due = fixture.query_value(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() + '2 s' WHERE event_type <> 'pending' RETURNING deliver_at")).await;
     assert_eq!(wait_for_event_types(&mut relay, 3).await, ["first", "second", "later"]);
-    // Wait for the outbox row, because the slot can deliver a commit before other SQL sessions see it.
+    // Wait for the outbox row, because the slot can deliver a commit before other SQL sessions see
+    // it.
     let was_due_query = format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'");
     let was_due = wait_until("the row to be visible", async || {
         fixture.database.sql().value(&was_due_query).await
@@ -182,9 +191,9 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     );
 }
 
-/// A moved row must get the transaction ID and the status of a newly inserted row, or the poller would consider it processed. The
-/// event `old` is scheduled first but moved last. The test polls the standard outbox by transaction ID, and then a custom outbox by
-/// its status column.
+/// A moved row must get the transaction ID and the status of a newly inserted row, or the poller
+/// would consider it processed. The event `old` is scheduled first but moved last. The test polls
+/// the standard outbox by transaction ID, and then a custom outbox by its status column.
 async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) {
     let outbox_with_status_column = "CREATE TYPE state AS ENUM ('new', 'sent');
         CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
@@ -192,7 +201,8 @@ async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) 
     for setup_sql in ["", outbox_with_status_column] {
         let fixture = Fixture::with_setup_sql(server, setup_sql, |settings| {
             let settings = settings.with("source.postgres.mode", "table");
-            // `mode: table` selects polling, and the setting `mark` names the status column and its values.
+            // `mode: table` selects polling, and the setting `mark` names the status column and its
+            // values.
             let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
             if setup_sql.is_empty() {
                 settings
@@ -212,9 +222,9 @@ async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) 
     }
 }
 
-/// Deleted rows leave dead entries in the index on `deliver_at`, which are slow to pass, so most of the relay's scans start after
-/// those entries. It must still find rows with an earlier due time: a row that is inserted with a past time, and a row that was
-/// locked.
+/// Deleted rows leave dead entries in the index on `deliver_at`, which are slow to pass, so most of
+/// the relay's scans start after those entries. It must still find rows with an earlier due time: a
+/// row that is inserted with a past time, and a row that was locked.
 async fn rows_behind_dead_index_entries_are_found(server: Server) {
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
@@ -223,12 +233,14 @@ async fn rows_behind_dead_index_entries_are_found(server: Server) {
     let dump = fixture.database.connect().await;
     let application = fixture.database.connect().await;
 
-    // An old snapshot, like that of pg_dump, keeps the index entries of the deleted rows from being removed.
+    // An old snapshot, like that of pg_dump, keeps the index entries of the deleted rows from being
+    // removed.
     dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     fixture.add_events(&["cancelled"; 50_000].join(","), "-1 hour").await;
     fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
-    // This uncommitted deletion locks the only remaining row, `locked`. The event `follower`, added below, has the same key and a
-    // later due time, so it must wait. The event `backdated` has that key too, but is due earlier, so it need not wait.
+    // This uncommitted deletion locks the only remaining row, `locked`. The event `follower`, added
+    // below, has the same key and a later due time, so it must wait. The event `backdated` has
+    // that key too, but is due earlier, so it need not wait.
     application.run(&format!("BEGIN; DELETE FROM {SCHEDULE_TABLE}")).await;
     fixture.add_events_for_key("other", "first", "0").await;
 
@@ -258,7 +270,8 @@ async fn shards_move_each_row_once_and_in_order(server: Server) {
 
     let relays = [0, 1].map(|shard| Relay::start_shard(&fixture.settings, shard));
     fixture.run_command("wait", &[]).unwrap();
-    // The outbox must have every row once, and its insertion order (`seq`) must be the order of the due times.
+    // The outbox must have every row once, and its insertion order (`seq`) must be the order of the
+    // due times.
     let order = "SELECT count(*) = 2000 AND array_agg(id ORDER BY seq) = array_agg(id ORDER BY event_type::int DESC) FROM outbox";
     assert_eq!(fixture.query_value(order).await, "t");
     wait_until("every event", async || {

@@ -1,15 +1,18 @@
-//! Tests that the relay skips no event when its slot is recreated, or its server is restored, upgraded or failed over.
-//! The progress in `pgoutbox.relay` makes that possible, so these tests also cover when and whether it can be written.
+//! Tests that the relay skips no event when its slot is recreated, or its server is restored,
+//! upgraded or failed over. The progress in `pgoutbox.relay` makes that possible, so these tests
+//! also cover when and whether it can be written.
 //!
-//! Each test's slot and role are named after its database. A `PrivatePostgres` is a server that one test has to itself,
-//! started with a list of additional settings.
+//! Each test's slot and role are named after its database. A `PrivatePostgres` is a server that one
+//! test has to itself, started with a list of additional settings.
 //!
-//! The string passed when a database is created only becomes part of its name. The *WAL guard* is the relay's task that checks the
-//! catalog and stores progress, on its own SQL connection. The `application_name` of the relay's connections starts with
-//! `pgoutbox:`, and that of the guard ends in ` guard`.
+//! The string passed when a database is created only becomes part of its name. The *WAL guard* is
+//! the relay's task that checks the catalog and stores progress, on its own SQL connection. The
+//! `application_name` of the relay's connections starts with `pgoutbox:`, and that of the guard
+//! ends in ` guard`.
 //!
-//! The submodules test planned moves to another server (`moving`), outbox tables that are renamed, recreated, detached or unpublished
-//! (`tables`), and rows that PostgreSQL cannot send to the relay (`unsendable`).
+//! The submodules test planned moves to another server (`moving`), outbox tables that are renamed,
+//! recreated, detached or unpublished (`tables`), and rows that PostgreSQL cannot send to the relay
+//! (`unsendable`).
 
 mod moving;
 mod tables;
@@ -74,7 +77,8 @@ async fn a_slot_recreated_under_a_running_relay_is_backfilled(server: Server) {
     fixture.assert_delivered_up_to(9);
 }
 
-/// By the time the relay reconnects, the restored server has written new WAL beyond the relay's last position.
+/// By the time the relay reconnects, the restored server has written new WAL beyond the relay's
+/// last position.
 async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(server: Server) {
     let mut postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let proxy = Proxy::start(postgres.cluster().port()).await;
@@ -85,7 +89,8 @@ async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(se
     fixture.insert(1..=3).await;
     fixture.assert_delivered_up_to(3);
 
-    // Copy the stopped server's data directory. `cut` closes the relay's connections, and keeps it out until `resume`.
+    // Copy the stopped server's data directory. `cut` closes the relay's connections, and keeps it
+    // out until `resume`.
     proxy.cut();
     assert!(postgres.stop("fast").has_stopped);
     postgres.take_snapshot();
@@ -157,7 +162,8 @@ async fn the_relay_resumes_on_a_promoted_standby_that_has_the_slot() {
     fixture.assert_delivered_up_to(8);
 }
 
-/// The relay and the primary crash together, and a failover tool immediately creates a new slot on the promoted standby.
+/// The relay and the primary crash together, and a failover tool immediately creates a new slot on
+/// the promoted standby.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_missed_by_a_slot_created_at_failover_are_backfilled() {
     let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
@@ -189,7 +195,8 @@ async fn rows_missed_by_a_slot_created_at_failover_are_backfilled() {
     fixture.assert_delivered_up_to(6);
 }
 
-/// From PostgreSQL 17 on, `pg_upgrade` preserves slots, but the server gets a new system identifier.
+/// From PostgreSQL 17 on, `pg_upgrade` preserves slots, but the server gets a new system
+/// identifier.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_relay_resumes_after_pg_upgrade() {
     let old = PrivatePostgres::start(Server::Newest, &[]).await;
@@ -215,11 +222,13 @@ async fn the_relay_resumes_after_pg_upgrade() {
     assert!(!relay.log().contains("upgraded"));
 }
 
-/// Only confirming frees WAL, so a read-only state table or a lack of connections must not stop it and fill the disk.
-/// When the relay reconnects, it must not mistake its advanced slot for a recreated one.
+/// Only confirming frees WAL, so a read-only state table or a lack of connections must not stop it
+/// and fill the disk. When the relay reconnects, it must not mistake its advanced slot for a
+/// recreated one.
 async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) {
-    // Autovacuum is off because an ANALYZE makes pgoutput describe the table again. The relay would then hold back the next row
-    // until the guard has checked the catalog, which the guard cannot do without a connection.
+    // Autovacuum is off because an ANALYZE makes pgoutput describe the table again. The relay would
+    // then hold back the next row until the guard has checked the catalog, which the guard
+    // cannot do without a connection.
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
     let fixture = Fixture::new(Database::create_on(&postgres.cluster(), "limit").await).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -235,11 +244,13 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
         fixture.wait_until_all_processed().await;
         sql.run(&inject_fault.replace("{}", name)).await;
         fixture.terminate_connections_named("pgoutbox:% guard").await;
-        // This is one byte past the current end of the WAL, so confirming the next event's commit is enough to reach it.
+        // This is one byte past the current end of the WAL, so confirming the next event's commit
+        // is enough to reach it.
         let position = fixture.database.wal_end().await.plus(1);
         fixture.insert(n + 1..=n + 1).await;
         fixture.assert_delivered_up_to(n + 1);
-        // Do not wait for the end of the WAL. While the guard cannot connect, the relay may confirm only up to the event's commit.
+        // Do not wait for the end of the WAL. While the guard cannot connect, the relay may confirm
+        // only up to the event's commit.
         fixture.database.wait_confirmed(position).await;
         relay.wait_for_log(&["cannot write `pgoutbox.relay`"]).await;
 
@@ -253,8 +264,9 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
 /// The first row of a table waits for a catalog check, which needs the guard's connection.
 async fn a_server_without_free_connections_does_not_stall_the_stream(server: Server) {
     let fixture = Fixture::new(Database::create(server, "full").await).await;
-    // The guard tries to replace its connection once per `wal_sender_timeout`. A shorter timeout would make the test unreliable: the
-    // relay ends its session after a stall of half the timeout, and the connection limit would prevent a new session.
+    // The guard tries to replace its connection once per `wal_sender_timeout`. A shorter timeout
+    // would make the test unreliable: the relay ends its session after a stall of half the
+    // timeout, and the connection limit would prevent a new session.
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&settings).await;
     fixture
@@ -262,7 +274,8 @@ async fn a_server_without_free_connections_does_not_stall_the_stream(server: Ser
         .sql()
         .run(&format!("ALTER ROLE {} CONNECTION LIMIT 0", fixture.database.name()))
         .await;
-    // A connection that is 14 s old shows that the guard has kept it when the renewal after 12 s failed.
+    // A connection that is 14 s old shows that the guard has kept it when the renewal after 12 s
+    // failed.
     let has_outlived_renewal =
         "SELECT backend_start < now() - interval '14 s' FROM pg_stat_activity
                       WHERE datname = current_database() AND application_name LIKE '% guard'";
@@ -285,9 +298,11 @@ async fn the_relay_stops_writing_to_an_idle_server(server: Server) {
 async fn init_upgrades_the_state_table_of_an_earlier_release(server: Server) {
     let fixture = Fixture::new(Database::create(server, "older").await).await;
     let sql = fixture.database.sql();
-    // Imitate the table of an earlier release, which lacked these two columns. Their content does not matter here.
+    // Imitate the table of an earlier release, which lacked these two columns. Their content does
+    // not matter here.
     sql.run("ALTER TABLE pgoutbox.relay DROP COLUMN slot_limit, DROP COLUMN published_of").await;
-    // This runs `pgoutbox run`, which must refuse to start, and captures its exit code, error and fix.
+    // This runs `pgoutbox run`, which must refuse to start, and captures its exit code, error and
+    // fix.
     let refusal = Refusal::from_run(&fixture.settings, /* arguments */ &[]).await;
     let exit_code = 1;
     let refusal = refusal
@@ -297,7 +312,8 @@ async fn init_upgrades_the_state_table_of_an_earlier_release(server: Server) {
     let _relay = Relay::streaming(&fixture.settings).await;
 }
 
-/// Inserts the numbered events through `sql`, for tests that have left the fixture's original server.
+/// Inserts the numbered events through `sql`, for tests that have left the fixture's original
+/// server.
 async fn insert_on(sql: &Sql, numbers: std::ops::RangeInclusive<u32>) {
     for n in numbers {
         let row = format!("('order', 'a', 'happened', '{}')", payload(n));
@@ -333,14 +349,16 @@ impl Fixture {
         Self { settings, topics, database }
     }
 
-    /// Commits one event of the order `a` for each of `numbers`, with the payload that `payload` returns.
+    /// Commits one event of the order `a` for each of `numbers`, with the payload that `payload`
+    /// returns.
     async fn insert(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;
         }
     }
 
-    /// Waits for the events from 1 to `last`, and asserts that exactly they arrived, in order. Duplicates are allowed.
+    /// Waits for the events from 1 to `last`, and asserts that exactly they arrived, in order.
+    /// Duplicates are allowed.
     fn assert_delivered_up_to(&self, last: u32) {
         let expected: Vec<_> = (1..=last).map(payload).collect();
         let mut reader = Reader::new(&self.topics);
@@ -374,7 +392,8 @@ impl Fixture {
         }
     }
 
-    /// Waits until every row is visible in `published_to`, the snapshot that records the relay's progress.
+    /// Waits until every row is visible in `published_to`, the snapshot that records the relay's
+    /// progress.
     async fn wait_until_all_processed(&self) {
         let all = "SELECT bool_and(pg_visible_in_snapshot(outbox.xmin::text::xid8, published_to)) FROM outbox, pgoutbox.relay";
         self.wait_until_query_is_true(all).await;

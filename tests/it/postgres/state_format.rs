@@ -1,10 +1,12 @@
 //! Tests stored state whose format is older or newer than the binary's.
 //!
-//! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table for parked events.
-//! Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends in `/state`.
+//! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table
+//! for parked events. Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends
+//! in `/state`.
 //!
-//! Events are identified by their number, the last argument of `insert`. `Refusal::from_run` runs a relay that must exit
-//! with an error. The relay has no route for the aggregate type `unrouted`, which makes such events undeliverable.
+//! Events are identified by their number, the last argument of `insert`. `Refusal::from_run` runs a
+//! relay that must exit with an error. The relay has no route for the aggregate type `unrouted`,
+//! which makes such events undeliverable.
 
 use serde_json::{Value, json};
 
@@ -18,7 +20,8 @@ on_postgres!(
     format_0_still_detects_a_lost_slot,
 );
 
-/// Downgrades freshly initialized state to format 0, by removing the table, the row and all columns that were added since.
+/// Downgrades freshly initialized state to format 0, by removing the table, the row and all columns
+/// that were added since.
 const TO_FORMAT_0: &str = "
     DROP TABLE pgoutbox.parked;
     DELETE FROM pgoutbox.relay WHERE slot LIKE '%/state';
@@ -26,7 +29,8 @@ const TO_FORMAT_0: &str = "
         DROP published_of, DROP home, DROP epoch, DROP polled, DROP held_by, DROP held_until, DROP resend,
         DROP format, DROP probe_epoch";
 
-/// Initializes a relay that has a route only for orders, and then runs `sql`, which may be empty, to edit its state.
+/// Initializes a relay that has a route only for orders, and then runs `sql`, which may be empty,
+/// to edit its state.
 async fn init_and_edit_state(server: Server, sql: &str) -> (Database, Settings) {
     let database = Database::create(server, "format").await;
     database.create_outbox().await;
@@ -41,7 +45,8 @@ async fn every_command_refuses_a_newer_format(server: Server) {
     assert_refused(server, "UPDATE pgoutbox.relay SET format = 3").await;
 }
 
-/// The checkpoint is the progress that is stored as JSON in the column `polled`. It has its own version number.
+/// The checkpoint is the progress that is stored as JSON in the column `polled`. It has its own
+/// version number.
 async fn every_command_refuses_a_newer_checkpoint(server: Server) {
     let sql = r#"UPDATE pgoutbox.relay SET polled = '{"version": 3}' WHERE slot LIKE '%/state'"#;
     assert_refused(server, sql).await;
@@ -103,8 +108,9 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     database.insert("unrouted", "c", 3).await;
     database.insert("order", "d", 4).await;
 
-    // `--skip` names events 1, 3 and 4. It takes effect for the parked event 1, and for the unread event 3, which has no route
-    // either. Event 4 has a route, so it is delivered although it is named.
+    // `--skip` names events 1, 3 and 4. It takes effect for the parked event 1, and for the unread
+    // event 3, which has no route either. Event 4 has a route, so it is delivered although it
+    // is named.
     let parked = database.event_id(1).await;
     let unread = database.event_id(3).await;
     let valid = database.event_id(4).await;

@@ -1,12 +1,14 @@
-//! Tests the catch-up, in which a relay delivers the parked events and the WAL backlog of a sink outage. The slot must
-//! advance meanwhile, a resend must wait for the parked events, and the status must stop reporting an outage.
+//! Tests the catch-up, in which a relay delivers the parked events and the WAL backlog of a sink
+//! outage. The slot must advance meanwhile, a resend must wait for the parked events, and the
+//! status must stop reporting an outage.
 //!
-//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
-//! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys,
+//! followed by unrelated WAL. `fixture.verify()` waits for all events, checks their order, and
+//! returns the number of duplicates.
 //!
-//! During an outage, the relay starts to park events once its slot retains more WAL than the *WAL budget*, so that the slot can
-//! advance. Parking writes WAL itself, so it is limited to a tenth of the WAL written during the outage. At that limit, the budget's
-//! state is `capped`.
+//! During an outage, the relay starts to park events once its slot retains more WAL than the *WAL
+//! budget*, so that the slot can advance. Parking writes WAL itself, so it is limited to a tenth of
+//! the WAL written during the outage. At that limit, the budget's state is `capped`.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::{Value, json};
@@ -18,17 +20,20 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 const WINDOW_EVENTS: usize = 200;
-/// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the parked events of their key. This
-/// limit stops that early, so that most of the backlog stays in the WAL.
+/// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the
+/// parked events of their key. This limit stops that early, so that most of the backlog stays in
+/// the WAL.
 const MAX_PARKED_EVENTS: usize = 1000;
-/// A point in the backlog, counted in events, that the slot can reach only during the catch-up. The outage in `park_start_of_backlog`
-/// parks about the first 400 events, and this number is more than a window beyond those.
+/// A point in the backlog, counted in events, that the slot can reach only during the catch-up. The
+/// outage in `park_start_of_backlog` parks about the first 400 events, and this number is more than
+/// a window beyond those.
 const EVENTS_PAST_PARKED: usize = 900;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
 const BACKLOG_EVENTS: usize = BACKLOG_TRANSACTIONS * TRANSACTION_EVENTS;
 
-/// Creates the servers and the settings, with a WAL budget so small that every outage here makes the relay park events.
+/// Creates the servers and the settings, with a WAL budget so small that every outage here makes
+/// the relay park events.
 async fn create_fixture(sink: OutageSink) -> OutageFixture {
     let source = json!({"wal_budget": "1MiB", "window": {"events": WINDOW_EVENTS}});
     let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
@@ -37,13 +42,15 @@ async fn create_fixture(sink: OutageSink) -> OutageFixture {
     fixture
 }
 
-/// Returns settings that deliver 100 events per second. The backlog then takes 40 s, so a test can act in the middle of it.
+/// Returns settings that deliver 100 events per second. The backlog then takes 40 s, so a test can
+/// act in the middle of it.
 fn rate_limited_settings(fixture: &OutageFixture) -> Settings {
     fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
-/// Stops the sink, writes the backlog, and waits until parking is capped, which happens after about 400 events. Returns the WAL
-/// position after the first [`EVENTS_PAST_PARKED`] events. The slot can reach that position only during the catch-up.
+/// Stops the sink, writes the backlog, and waits until parking is capped, which happens after about
+/// 400 events. Returns the WAL position after the first [`EVENTS_PAST_PARKED`] events. The slot can
+/// reach that position only during the catch-up.
 async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -> Lsn {
     fixture.sink.stop().await;
     let mut transaction_ends = Vec::new();
@@ -51,7 +58,8 @@ async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -
         fixture.write(TRANSACTION_EVENTS as u64, 50, 0).await;
         transaction_ends.push(fixture.database.wal_end().await);
     }
-    // Add unrelated WAL, because the relay parks nothing until a tenth of the outage's WAL is enough for a whole window of events.
+    // Add unrelated WAL, because the relay parks nothing until a tenth of the outage's WAL is
+    // enough for a whole window of events.
     fixture.write(0, 1, 2 * MIB).await;
     let has_reached_cap = |status: &Value| {
         let parked_events = status["parked"]["events"].as_u64().unwrap_or(0);
@@ -77,12 +85,13 @@ async fn delivered_count(relay: &Relay) -> usize {
     relay.counter("pgoutbox_events_delivered_total", /* labels */ &[]).await as usize
 }
 
-/// Waits for the slot to reach `position`, and asserts that the relay is still far from the end of the backlog by then.
+/// Waits for the slot to reach `position`, and asserts that the relay is still far from the end of
+/// the backlog by then.
 async fn assert_confirmed_within_backlog(fixture: &OutageFixture, relay: &Relay, position: Lsn) {
     fixture.database.wait_confirmed(position).await;
     let delivered = delivered_count(relay).await;
-    // The slot must advance before the relay has read the whole backlog. The test sees only deliveries, and reading is ahead of
-    // those by at most the parked events and a few windows.
+    // The slot must advance before the relay has read the whole backlog. The test sees only
+    // deliveries, and reading is ahead of those by at most the parked events and a few windows.
     let max_read_ahead = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
     assert!(
         delivered < BACKLOG_EVENTS - max_read_ahead,
@@ -105,10 +114,11 @@ async fn the_slot_advances_and_a_graceful_stop_repeats_at_most_a_window() {
     assert!(duplicates <= WINDOW_EVENTS, "{duplicates} events were repeated");
 }
 
-/// The relay removes parked events from the database as it delivers them. It must not confirm later events until the standbys have
-/// that removal, because a failover would bring the parked events back. Two unused physical slots represent the standbys. They are
-/// listed in a setting of `pg_failover_slots`, which the relay honors. That extension is not installed, so the walsender does not
-/// wait.
+/// The relay removes parked events from the database as it delivers them. It must not confirm later
+/// events until the standbys have that removal, because a failover would bring the parked events
+/// back. Two unused physical slots represent the standbys. They are listed in a setting of
+/// `pg_failover_slots`, which the relay honors. That extension is not installed, so the walsender
+/// does not wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_events() {
     let mut fixture = create_fixture(OutageSink::webhook().await).await;
@@ -128,7 +138,8 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
         fixture.database.sql().run(&advance).await;
     };
 
-    // While only one standby keeps up, the slot waits, although deliveries are well past `EVENTS_PAST_PARKED`.
+    // While only one standby keeps up, the slot waits, although deliveries are well past
+    // `EVENTS_PAST_PARKED`.
     wait_while_progressing("1,200 events to be delivered", async || {
         flush_on("near").await;
         let delivered = delivered_count(&relay).await;
@@ -178,7 +189,8 @@ async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     standby.promote().await;
     relay.kill();
     let _relay = Relay::start(&fixture.settings);
-    // `verify` would ask the killed primary how many events to expect, so this variant takes the number instead.
+    // `verify` would ask the killed primary how many events to expect, so this variant takes the
+    // number instead.
     fixture.verify_count(BACKLOG_EVENTS).await;
 }
 
@@ -202,7 +214,8 @@ async fn status_and_wait_describe_the_catch_up_instead_of_the_outage() {
     assert!(cause.contains("events left, done in about"), "{cause}");
     assert_eq!(catch_up["fix"], "no action is needed");
 
-    // `wait` gives the relay only a second to answer, so it may take several attempts on a busy machine.
+    // `wait` gives the relay only a second to answer, so it may take several attempts on a busy
+    // machine.
     let error = wait_until("`wait` to mention the catch-up", async || {
         let wait = block_in_place(|| Relay::command(&settings, "wait", &["--timeout", "0s"]));
         let error = String::from_utf8_lossy(&wait.stderr).into_owned();
@@ -212,7 +225,8 @@ async fn status_and_wait_describe_the_catch_up_instead_of_the_outage() {
     assert!(error.contains("no action is needed"), "{error}");
 }
 
-/// A standby instance that takes over reports the state `starting` while it loads the parked events.
+/// A standby instance that takes over reports the state `starting` while it loads the parked
+/// events.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_reads_many_parked_events_no_longer_calls_itself_a_standby() {
     let mut fixture = create_fixture(OutageSink::webhook().await).await;
@@ -255,9 +269,11 @@ async fn a_resend_waits_for_the_events_that_an_outage_has_parked() {
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     park_events(&mut fixture, 30).await;
 
-    // With `--strict`, the command fails unless it sends every event. It must wait for the keys with parked events, not leave them out.
+    // With `--strict`, the command fails unless it sends every event. It must wait for the keys
+    // with parked events, not leave them out.
     let mut resend = Relay::start_command(&fixture.settings, "resend", &["--all", "--strict"]);
-    // The resend stores its reason for waiting in `pgoutbox.relay`. The cast searches all columns of a row.
+    // The resend stores its reason for waiting in `pgoutbox.relay`. The cast searches all columns
+    // of a row.
     let waiting_job =
         "SELECT slot FROM pgoutbox.relay WHERE relay::text LIKE '%an outage has delayed%'";
     wait_until("the resend to wait", async || fixture.database.sql().value(waiting_job).await)

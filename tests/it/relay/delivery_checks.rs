@@ -1,9 +1,10 @@
-//! Runs real relays and brokers under a random workload, and passes the result to the checker, which compares the
-//! committed events with the delivered ones. It must find nothing wrong with a correct relay, and must detect each
-//! deliberate bug of the `sabotage` feature.
+//! Runs real relays and brokers under a random workload, and passes the result to the checker,
+//! which compares the committed events with the delivered ones. It must find nothing wrong with a
+//! correct relay, and must detect each deliberate bug of the `sabotage` feature.
 //!
-//! The submodule `sabotaged` enables those bugs. The others run a correct relay through a disturbance: changing partition leaders
-//! (`leaders`), an added partition (`partitions`), RabbitMQ failures (`rabbit`), and a Kafka that stops responding (`unresponsive_kafka`).
+//! The submodule `sabotaged` enables those bugs. The others run a correct relay through a
+//! disturbance: changing partition leaders (`leaders`), an added partition (`partitions`), RabbitMQ
+//! failures (`rabbit`), and a Kafka that stops responding (`unresponsive_kafka`).
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;
@@ -19,7 +20,8 @@ use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_br
 
 on_postgres!(a_correct_relay_passes_the_checker_under_load);
 
-/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and large transactions.
+/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and
+/// large transactions.
 async fn a_correct_relay_passes_the_checker_under_load(server: Server) {
     let database = Database::create(server, "checked").await;
     database.create_outbox().await;
@@ -32,7 +34,8 @@ async fn a_correct_relay_passes_the_checker_under_load(server: Server) {
     let workload = Workload { transactions: 100, big: 5000, ..Workload::default() };
     let history = workload.run(&database).await;
     let mut reader = Reader::new(&topics);
-    // `history` lists the events that the workload wrote. Read until all committed ones have arrived, and run the checker on them.
+    // `history` lists the events that the workload wrote. Read until all committed ones have
+    // arrived, and run the checker on them.
     let report = judge_topics(&history, read_all_committed(&history, &mut reader), &topics);
     report.assert_clean();
     // Nothing has failed, so nothing was sent twice.

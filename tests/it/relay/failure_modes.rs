@@ -1,7 +1,8 @@
-//! Tests the relay against failures that are known from other outbox relays and change data capture tools.
+//! Tests the relay against failures that are known from other outbox relays and change data capture
+//! tools.
 //!
-//! Each module reproduces one failure mode, and its opening comment states what must hold. The failure modes that involve
-//! RabbitMQ are in `rabbitmq`.
+//! Each module reproduces one failure mode, and its opening comment states what must hold. The
+//! failure modes that involve RabbitMQ are in `rabbitmq`.
 
 mod idle_outbox;
 mod lost_slot;

@@ -1,5 +1,6 @@
-//! The submodules test the lifecycle of a relay: stops, reloads, takeovers, server failures, and the state and metrics
-//! that it reports meanwhile. This module has their shared fixture and assertions.
+//! The submodules test the lifecycle of a relay: stops, reloads, takeovers, server failures, and
+//! the state and metrics that it reports meanwhile. This module has their shared fixture and
+//! assertions.
 
 mod faults;
 mod observability;
@@ -23,13 +24,15 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a fixture on the servers that all tests share. `name_hint` becomes part of the names of its database and topics.
+    /// Creates a fixture on the servers that all tests share. `name_hint` becomes part of the names
+    /// of its database and topics.
     async fn new(server: Server, name_hint: &str) -> Self {
         let topics = Topics::new(&kafka_brokers(), name_hint);
         Self::from_parts(Database::create(server, name_hint).await, topics).await
     }
 
-    /// Creates the outbox in `database`, and its topic in `topics`. A single partition keeps all events in order.
+    /// Creates the outbox in `database`, and its topic in `topics`. A single partition keeps all
+    /// events in order.
     async fn from_parts(database: Database, topics: Topics) -> Self {
         database.create_outbox().await;
         topics.create("order", /* partitions */ 1, /* replicas */ 1, /* config */ &[]).await;
@@ -66,8 +69,8 @@ async fn wait_metric(relay: &Relay, name: &str, labels: &[&str], value: f64) {
     .await;
 }
 
-/// Asserts that the status, `/readyz` and the metrics all report `state`, that `/readyz` answers with the HTTP status
-/// `readyz_code`, and that `/livez` succeeds.
+/// Asserts that the status, `/readyz` and the metrics all report `state`, that `/readyz` answers
+/// with the HTTP status `readyz_code`, and that `/livez` succeeds.
 async fn assert_state_and_readiness(relay: &Relay, state: &str, readyz_code: u16) {
     assert_eq!(relay.state().await.as_deref(), Some(state));
     let (code, body) = relay.get("/readyz").await.unwrap();

@@ -1,8 +1,10 @@
-//! The submodules test parking: an undeliverable event and the later events of its ordering key are stored in
-//! `pgoutbox.parked` while other keys continue, and are delivered in order once that is possible.
+//! The submodules test parking: an undeliverable event and the later events of its ordering key are
+//! stored in `pgoutbox.parked` while other keys continue, and are delivered in order once that is
+//! possible.
 //!
-//! This module has their shared fixture. Each event is identified by the number `n` in its payload, and goes to the topic
-//! whose name consists of the test's unique prefix and a *suffix*, which is the aggregate type.
+//! This module has their shared fixture. Each event is identified by the number `n` in its payload,
+//! and goes to the topic whose name consists of the test's unique prefix and a *suffix*, which is
+//! the aggregate type.
 
 mod keys;
 mod destinations;
@@ -35,10 +37,12 @@ use crate::support::{
 /// A topic with this setting rejects every event, because each timestamp is in the past.
 const REJECT_ALL_EVENTS: [(&str, &str); 1] = [("message.timestamp.before.max.ms", "0")];
 
-/// A topic with this setting rejects the events of [`Fixture::write_large_event`], and accepts smaller ones.
+/// A topic with this setting rejects the events of [`Fixture::write_large_event`], and accepts
+/// smaller ones.
 const REJECT_LARGE_EVENTS: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 
-/// An initialized outbox and its topics, by default `order` and `refund`, which start with Kafka's default settings.
+/// An initialized outbox and its topics, by default `order` and `refund`, which start with Kafka's
+/// default settings.
 struct Fixture {
     settings: Settings,
     reader: Reader,
@@ -57,7 +61,8 @@ impl Fixture {
         Self { settings: fixture.settings.with_short_waits(), ..fixture }
     }
 
-    /// Creates a fixture with the given topics on `brokers`. `name_hint` becomes part of the names of the database and the topics.
+    /// Creates a fixture with the given topics on `brokers`. `name_hint` becomes part of the names
+    /// of the database and the topics.
     async fn with_topics(
         server: Server,
         name_hint: &str,
@@ -106,13 +111,15 @@ impl Fixture {
         self.database.sql().run(&insert).await;
     }
 
-    /// Waits for the events with these numbers, and asserts that the topic has exactly those in order, ignoring duplicates.
+    /// Waits for the events with these numbers, and asserts that the topic has exactly those in
+    /// order, ignoring duplicates.
     fn assert_delivered(&mut self, topic_suffix: &str, numbers: impl IntoIterator<Item = u32>) {
         let topic = self.topics.name(topic_suffix);
         let numbers: Vec<u32> = numbers.into_iter().collect();
         let description = format!("{} events of {topic}", numbers.len());
 
-        // The closure gets all records so far each time. It examines only the new ones, and counts the topic's distinct event IDs.
+        // The closure gets all records so far each time. It examines only the new ones, and counts
+        // the topic's distinct event IDs.
         let mut seen = 0;
         let mut ids = HashSet::new();
         let records = self.reader.read_until(&description, |all| {
@@ -137,7 +144,8 @@ impl Fixture {
     }
 }
 
-/// Returns the numbers of the events in `topic` in order, without duplicates. The topic must have one partition.
+/// Returns the numbers of the events in `topic` in order, without duplicates. The topic must have
+/// one partition.
 fn numbers_in_topic(records: &[Record], topic: &str) -> Vec<u32> {
     let records: Vec<Record> = records.iter().filter(|it| it.topic == topic).cloned().collect();
     deduplicated_texts(&records).into_iter().map(event_number).collect()

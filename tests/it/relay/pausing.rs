@@ -1,4 +1,5 @@
-//! Tests `pgoutbox pause` and `pgoutbox resume` with real relays. The simulation covers rejections and full parking during a pause.
+//! Tests `pgoutbox pause` and `pgoutbox resume` with real relays. The simulation covers rejections
+//! and full parking during a pause.
 //!
 //! | Submodule | Tests |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | `lifetime` | What a pause survives, and what ends it |
 //! | `waiting_events` | Where the paused events wait, and how other operations treat them |
 //!
-//! Invoices go to the sink `billing`, and orders to `shipping`. `database.insert` takes an aggregate type, a key and an event number.
+//! Invoices go to the sink `billing`, and orders to `shipping`. `database.insert` takes an
+//! aggregate type, a key and an event number.
 
 mod draining;
 mod full_window;
@@ -73,7 +75,8 @@ impl Fixture {
         block_in_place(|| Relay::run_command_line(&self.settings, line))
     }
 
-    /// Asserts that `pgoutbox wait` times out and names the pause of `billing`. Returns the error message.
+    /// Asserts that `pgoutbox wait` times out and names the pause of `billing`. Returns the error
+    /// message.
     fn assert_wait_names_pause(&self) -> String {
         let output =
             block_in_place(|| Relay::command(&self.settings, "wait", &["--timeout", "1s"]));
@@ -83,7 +86,8 @@ impl Fixture {
         message
     }
 
-    /// Asserts that `billing` has received nothing, resumes every sink, and waits until it has received `numbers`.
+    /// Asserts that `billing` has received nothing, resumes every sink, and waits until it has
+    /// received `numbers`.
     async fn assert_delivered_only_after_resume(&self, numbers: &[u64]) {
         assert!(self.billing.requests().is_empty(), "{:?}", self.billing.requests());
         self.run("pgoutbox resume");

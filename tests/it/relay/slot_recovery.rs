@@ -1,19 +1,21 @@
-//! Tests `on_slot_lost: recover`, with which a relay replaces an invalidated slot and backfills the gap automatically.
-//! The backfill orders the rows by the outbox's identity column `seq`.
+//! Tests `on_slot_lost: recover`, with which a relay replaces an invalidated slot and backfills the
+//! gap automatically. The backfill orders the rows by the outbox's identity column `seq`.
 //!
-//! `fixture.write(events, keys, unrelated_bytes)` commits events, where event `n` has the key `n % keys`, and then writes
-//! unrelated WAL. `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//! `fixture.write(events, keys, unrelated_bytes)` commits events, where event `n` has the key `n %
+//! keys`, and then writes unrelated WAL. `fixture.verify()` waits for all events, checks their
+//! order, and returns the number of duplicates.
 //!
-//! The event numbers come from the SQL sequence `number`, which starts at 1. Each payload has the members `n` and `key`, and
-//! `verify` requires that `n` increases within each `key`. `fixture.sink.stop()` begins an outage of the sink, and `start()` ends
-//! it.
+//! The event numbers come from the SQL sequence `number`, which starts at 1. Each payload has the
+//! members `n` and `key`, and `verify` requires that `n` increases within each `key`.
+//! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it.
 
 use serde_json::json;
 
 use crate::support::{OutageFixture, OutageSink, Relay, Server, wait_until};
 
 const RECOVERY_LOG_MESSAGE: &str = "recovering the invalidated slot";
-/// This much unrelated WAL exceeds the fixture's `wal_budget`, so that the relay parks events during an outage.
+/// This much unrelated WAL exceeds the fixture's `wal_budget`, so that the relay parks events
+/// during an outage.
 const OVER_BUDGET_BYTES: u64 = 2 * 1024 * 1024;
 
 async fn create_fixture(server: Server) -> OutageFixture {
@@ -32,13 +34,15 @@ async fn assert_start_fails_with(fixture: &OutageFixture, message: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
     let mut fixture = create_fixture(Server::Newest).await;
-    // With `on_halt: exit`, a halt of either instance would fail the test. At most 20 of the 60 events below can be parked.
+    // With `on_halt: exit`, a halt of either instance would fail the test. At most 20 of the 60
+    // events below can be parked.
     let settings = fixture.settings.clone().with("on_halt", "exit").with("parking.max_events", 20);
     let mut relays =
         [Relay::streaming(&settings).await, Relay::start(&settings.clone().with_free_http_port())];
     relays[1].wait_state("standby").await;
 
-    // During an outage, the slot is lost while some events are parked and others are still in the WAL.
+    // During an outage, the slot is lost while some events are parked and others are still in the
+    // WAL.
     fixture.sink.stop().await;
     fixture.write(30, 4, 0).await;
     fixture.write(30, 4, OVER_BUDGET_BYTES).await;
@@ -68,7 +72,8 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     let sql = fixture.database.sql();
     fixture.write(10, 2, 0).await;
 
-    // A cached sequence does not number rows in insertion order, so a backfill could reorder events.
+    // A cached sequence does not number rows in insertion order, so a backfill could reorder
+    // events.
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 10").await;
     let check = Relay::command(&fixture.settings, "check", &[]);
     assert!(
@@ -79,7 +84,8 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     assert_start_fails_with(&fixture, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
 
-    // Without the cache, the next start recovers the slot and sends no duplicates. Until then, `wait` reports the pending recovery.
+    // Without the cache, the next start recovers the slot and sends no duplicates. Until then,
+    // `wait` reports the pending recovery.
     let wait = Relay::command(&fixture.settings, "wait", &["--timeout", "1s"]);
     assert!(String::from_utf8_lossy(&wait.stderr).contains("not recovered yet"), "{wait:?}");
     let mut relay = Relay::start(&fixture.settings);
@@ -87,8 +93,9 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     relay.wait_for_log(&["replication started"]).await;
     relay.terminate().await;
 
-    // A newly added `seq` numbers the existing rows in their physical order, which need not be their insertion order. The relay must
-    // therefore not backfill by a column that was added after the slot was last read.
+    // A newly added `seq` numbers the existing rows in their physical order, which need not be
+    // their insertion order. The relay must therefore not backfill by a column that was added
+    // after the slot was last read.
     fixture.invalidate_slot().await;
     sql.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     assert_start_fails_with(&fixture, "after the slot was last read").await;
@@ -98,7 +105,8 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     assert_start_fails_with(&fixture, "no longer exists").await;
     assert_eq!(fixture.query_number("SELECT count(*) FROM pg_replication_slots").await, 0);
 
-    // A backfill cannot filter rows by replication origin, so `origin: none` rules out automatic recovery.
+    // A backfill cannot filter rows by replication origin, so `origin: none` rules out automatic
+    // recovery.
     let invalid = Relay::command(
         &fixture.settings.clone().with("source.postgres.origin", "none"),
         "run",
@@ -115,8 +123,8 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.sink.stop().await;
     fixture.write(10, 2, 0).await;
     fixture.invalidate_slot().await;
-    // A relay with a single sink normally starts only once it connects, so this adds a second one. Replication starts only after the
-    // backfill has ended.
+    // A relay with a single sink normally starts only once it connects, so this adds a second one.
+    // Replication starts only after the backfill has ended.
     let mut relay =
         Relay::start(&fixture.settings.clone().with("sinks.out", json!({"stdout": {}})));
     relay.wait_for_log(&["replication started"]).await;
@@ -124,9 +132,10 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.verify().await;
 }
 
-/// If the stored progress is older than the parked events, their rows are part of the gap too. The relay could then deliver them
-/// either from the store, in commit order, or by the backfill, in `seq` order. It must prefer the store, because the two orders can
-/// differ. The exception is a key of which the backfill also repeats an older, delivered event.
+/// If the stored progress is older than the parked events, their rows are part of the gap too. The
+/// relay could then deliver them either from the store, in commit order, or by the backfill, in
+/// `seq` order. It must prefer the store, because the two orders can differ. The exception is a key
+/// of which the backfill also repeats an older, delivered event.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unprocessed() {
     let mut fixture = create_fixture(Server::Newest).await;
@@ -137,13 +146,15 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     Relay::init(&fixture.settings, &fixture.database.admin_url());
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // Save the current progress. The relay's state is JSON in the row `<slot>/state` of `pgoutbox.relay`: the column
-    // `polled` has the progress, and `resend` has the tables and their pins.
+    // Save the current progress. The relay's state is JSON in the row `<slot>/state` of
+    // `pgoutbox.relay`: the column `polled` has the progress, and `resend` has the tables and
+    // their pins.
     let is_state_row = "slot LIKE '%/state'";
     sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {is_state_row}")).await;
 
-    // A newly configured table is pinned until the relay has checked it for existing rows. Wait for that, because the rows below
-    // would otherwise be backfilled instead of streamed. The query returns 1 once the state lists `second`, and no table is pinned.
+    // A newly configured table is pinned until the relay has checked it for existing rows. Wait for
+    // that, because the rows below would otherwise be backfilled instead of streamed. The query
+    // returns 1 once the state lists `second`, and no table is pinned.
     let streams_both_tables = format!(
         "SELECT count(*) FROM pgoutbox.relay
          WHERE {is_state_row} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
@@ -153,17 +164,19 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     })
     .await;
 
-    // Deliver event 1, of key 1. The saved progress does not cover it, so the backfill will send it again. That duplicate would wait
-    // behind the key's newer event, which is parked below, and so arrive last. To prevent this, the relay will have to discard the parked
+    // Deliver event 1, of key 1. The saved progress does not cover it, so the backfill will send it
+    // again. That duplicate would wait behind the key's newer event, which is parked below, and
+    // so arrive last. To prevent this, the relay will have to discard the parked
     // event and backfill its row too.
     fixture.write(1, 2, 0).await;
     fixture.verify().await;
 
-    // Park eight events: one each of keys 0 and 1, and six with a `seq` of `-n`, which a backfill would send in reverse order.
+    // Park eight events: one each of keys 0 and 1, and six with a `seq` of `-n`, which a backfill
+    // would send in reverse order.
     fixture.sink.stop().await;
     fixture.write(2, 2, 0).await;
-    // An ordering key includes the table, so aggregate 1 of `second` is unaffected by the repeated event. Its payloads
-    // have the key 2, so that `verify` treats it as a separate key too.
+    // An ordering key includes the table, so aggregate 1 of `second` is unaffected by the repeated
+    // event. Its payloads have the key 2, so that `verify` treats it as a separate key too.
     for (table, aggregate_id, key) in [("outbox", 0, 0), ("second", 1, 2)].repeat(3) {
         sql.run(&format!(
             "INSERT INTO {table} (seq, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE
@@ -176,13 +189,15 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     wait_until("parked events", async || (fixture.parked_count().await == 8).then_some(())).await;
     relay.terminate().await;
 
-    // Restore the saved progress, as if the slot had been lost before the relay stored a newer one. The relay trusts the
-    // state row only if its `epoch` is the ID of the transaction that wrote it.
+    // Restore the saved progress, as if the slot had been lost before the relay stored a newer one.
+    // The relay trusts the state row only if its `epoch` is the ID of the transaction that
+    // wrote it.
     sql.run(&format!(
         "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {is_state_row}"
     ))
     .await;
-    // These ten events of key 0 can only come from the backfill, and must follow the key's parked events.
+    // These ten events of key 0 can only come from the backfill, and must follow the key's parked
+    // events.
     fixture.write(10, 1, 0).await;
     fixture.invalidate_slot().await;
     let lost_at = sql.value("SELECT now()").await.unwrap();
@@ -206,7 +221,8 @@ async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
 
     fixture.invalidate_slot().await;
     fixture.sink.start().await;
-    // The rate limit keeps the delivery of the parked events going while the relay switches to the new slot.
+    // The rate limit keeps the delivery of the parked events going while the relay switches to the
+    // new slot.
     let mut relay = Relay::start(&fixture.settings.clone().with("max_rate", 2));
     relay.wait_for_log(&["replication started"]).await;
     wait_until("an empty store", async || (fixture.parked_count().await == 0).then_some(())).await;

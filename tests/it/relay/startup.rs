@@ -1,14 +1,15 @@
-//! Tests the start of a relay: invalid configurations, the defaults, `run --init`, and each combination of an existing or
-//! missing slot and state row.
+//! Tests the start of a relay: invalid configurations, the defaults, `run --init`, and each
+//! combination of an existing or missing slot and state row.
 //!
-//! The *state row* in `pgoutbox.relay` records that the slot was created, at which LSN and on which server. It lets the
-//! relay distinguish a lost slot from a first start.
+//! The *state row* in `pgoutbox.relay` records that the slot was created, at which LSN and on which
+//! server. It lets the relay distinguish a lost slot from a first start.
 //!
-//! `Refusal::from_run` runs a relay that must exit with an error. `assert_error` takes the expected exit code, and words that
-//! the error must contain. `Relay::start_with` takes additional arguments and environment variables.
+//! `Refusal::from_run` runs a relay that must exit with an error. `assert_error` takes the expected
+//! exit code, and words that the error must contain. `Relay::start_with` takes additional arguments
+//! and environment variables.
 //!
-//! The slot is named after the test's database, and `database.confirmed()` returns its position, or `None` if it does not exist.
-//! `Settings::bare` configures only the database URL and an HTTP port.
+//! The slot is named after the test's database, and `database.confirmed()` returns its position, or
+//! `None` if it does not exist. `Settings::bare` configures only the database URL and an HTTP port.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -33,7 +34,8 @@ on_postgres!(
     run_with_init_waits_for_its_server
 );
 
-/// Each file in `tests/wrong` must produce exit code 2 and a single error that starts with its location.
+/// Each file in `tests/wrong` must produce exit code 2 and a single error that starts with its
+/// location.
 #[test]
 fn an_invalid_configuration_is_reported_with_its_location() {
     let files = fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
@@ -70,7 +72,8 @@ fn an_invalid_log_filter_is_reported() {
     }
 }
 
-/// Writing to a closed pipe, as with `2>&1 | true`, must cause neither a panic nor a misleading exit code.
+/// Writing to a closed pipe, as with `2>&1 | true`, must cause neither a panic nor a misleading
+/// exit code.
 #[test]
 fn a_closed_output_pipe_causes_no_panic() {
     let directory = TempDir::new().unwrap();
@@ -93,7 +96,8 @@ fn a_closed_output_pipe_causes_no_panic() {
         assert_eq!(exit_code(&arguments, closed_pipe()), Some(141), "{command:?}");
     }
 
-    // If only standard error is closed, the exit code still gives the cause: 1 for a failed check, 2 for the configuration.
+    // If only standard error is closed, the exit code still gives the cause: 1 for a failed check,
+    // 2 for the configuration.
     assert_eq!(exit_code(&["check", "-c", file], Stdio::null()), Some(1));
     assert_eq!(exit_code(&["check", "-c", "nowhere.yaml"], Stdio::null()), Some(2));
 }
@@ -109,7 +113,8 @@ fn run_with_config_file(command: &[&str], file: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
-/// With only a URL, the relay uses the default table and publication and a temporary slot, and prints one line per event.
+/// With only a URL, the relay uses the default table and publication and a temporary slot, and
+/// prints one line per event.
 async fn a_url_alone_prints_events_from_now_on(server: Server) {
     let database = Database::create(server, "bare").await;
     let settings = Settings::bare(&database);
@@ -185,12 +190,14 @@ async fn a_relay_with_its_slot_and_state_row_starts(server: Server) {
     assert_eq!(fixture.state_row().await["created_lsn"], before["created_lsn"]);
 }
 
-/// Parses an LSN from a JSON string. The tests cannot compare LSNs as text, because newer servers pad them with zeros.
+/// Parses an LSN from a JSON string. The tests cannot compare LSNs as text, because newer servers
+/// pad them with zeros.
 fn parse_lsn(value: &Value) -> Lsn {
     value.as_str().unwrap().parse().unwrap()
 }
 
-/// The relay *adopts* a slot that it has no record of: it creates a state row that starts at the slot's current position.
+/// The relay *adopts* a slot that it has no record of: it creates a state row that starts at the
+/// slot's current position.
 async fn a_slot_without_a_state_row_is_adopted(server: Server) {
     let fixture = Fixture::new(server).await;
     Relay::init(&fixture.settings, &fixture.database.admin_url());
@@ -236,7 +243,8 @@ async fn a_relay_without_slot_or_state_row_exits_and_suggests_init(server: Serve
     }
     assert_eq!(fixture.database.confirmed().await, None);
 
-    // The suggested `--init` works, because only the slot is missing and the relay's role may create one.
+    // The suggested `--init` works, because only the slot is missing and the relay's role may
+    // create one.
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     relay.wait_state("streaming").await;
     assert!(fixture.database.confirmed().await.is_some());
@@ -247,8 +255,9 @@ async fn a_state_row_from_another_server_is_refused(server: Server) {
     let fixture = Fixture::new(server).await;
     Relay::init(&fixture.settings, &fixture.database.admin_url());
     let before = fixture.database.confirmed().await;
-    // Imitate a dump that was restored on another server. `home` records the OID of the table `pgoutbox.relay`, which a restore
-    // changes. If only the system identifier differed, the relay would assume a `pg_upgrade`, which preserves that OID.
+    // Imitate a dump that was restored on another server. `home` records the OID of the table
+    // `pgoutbox.relay`, which a restore changes. If only the system identifier differed, the
+    // relay would assume a `pg_upgrade`, which preserves that OID.
     fixture
         .database
         .sql()
@@ -282,7 +291,8 @@ async fn a_timeline_change_is_accepted_and_recorded_if_the_slot_exists(server: S
     }
 }
 
-/// A container runs `run --init` at every start. Here it connects as an administrator, who may create everything.
+/// A container runs `run --init` at every start. Here it connects as an administrator, who may
+/// create everything.
 async fn run_with_init_creates_everything_only_on_the_first_start(server: Server) {
     let database = Database::create(server, "runinit").await;
     let settings = Settings::stdout(&database).with("source.postgres.url", database.admin_url());
@@ -325,8 +335,8 @@ async fn run_with_init_waits_for_its_server(server: Server) {
     assert!(relay.terminate().await.success());
 }
 
-/// Without a permanent slot, a broker would miss the events that are written while the relay is stopped.
-/// Exit code 2 means an invalid configuration.
+/// Without a permanent slot, a broker would miss the events that are written while the relay is
+/// stopped. Exit code 2 means an invalid configuration.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_a_slot_is_a_wrong_configuration() {
     let database = Database::create(Server::Newest, "noslot").await;

@@ -1,5 +1,6 @@
-//! Tests `wal_budget`, and alerts and reloads during a sink outage. The budget is how much WAL the slot may retain before
-//! the relay parks events so that the slot can advance. The status reports one of these states for it:
+//! Tests `wal_budget`, and alerts and reloads during a sink outage. The budget is how much WAL the
+//! slot may retain before the relay parks events so that the slot can advance. The status reports
+//! one of these states for it:
 //!
 //! | State | Meaning |
 //! |---|---|
@@ -9,11 +10,13 @@
 //! | `capped` | Parking is paused, because its own writes may amount to at most a tenth of the WAL written during the outage. |
 //! | `halted` | An event of a halting route cannot be parked. |
 //!
-//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
-//! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys,
+//! followed by unrelated WAL. `fixture.verify()` waits for all events, checks their order, and
+//! returns the number of duplicates.
 //!
-//! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it. `halting` sets `refused: halt` on the routes, and
-//! `with_short_waits` makes the relay park and retry within seconds. The fixture's Kafka sink is named `events`.
+//! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it. `halting` sets
+//! `refused: halt` on the routes, and `with_short_waits` makes the relay park and retry within
+//! seconds. The fixture's Kafka sink is named `events`.
 
 use serde_json::{Value, json};
 
@@ -49,13 +52,15 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     fixture.database.sql().alter_system("max_slot_wal_keep_size", "64MB").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // The default budget is a quarter of `max_slot_wal_keep_size`, here 16 MiB. Nothing is parked within the budget.
+    // The default budget is a quarter of `max_slot_wal_keep_size`, here 16 MiB. Nothing is parked
+    // within the budget.
     fixture.sink.stop().await;
     fixture.write(20, 3, MIB).await;
     assert_eq!(wait_budget_state(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
     assert_eq!(fixture.parked_count().await, 0);
 
-    // Once the budget has been exceeded, later events are parked even without further unrelated WAL.
+    // Once the budget has been exceeded, later events are parked even without further unrelated
+    // WAL.
     for unrelated_bytes in [16 * MIB, 0] {
         fixture.write(20, 3, unrelated_bytes).await;
         wait_all_confirmed(&fixture).await;
@@ -63,7 +68,8 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     // All three writes of 20 events are parked.
     assert_eq!(fixture.parked_count().await, 60);
 
-    // Delete the rows, so that the events exist only in `pgoutbox.parked`. `pgoutbox wait` must still wait for their delivery.
+    // Delete the rows, so that the events exist only in `pgoutbox.parked`. `pgoutbox wait` must
+    // still wait for their delivery.
     fixture.database.sql().run("DELETE FROM outbox").await;
     let mut wait_command = Relay::start_command(&fixture.settings, "wait", &["--timeout", "5m"]);
 
@@ -90,7 +96,8 @@ async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event(
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     fixture.sink.stop().await;
-    // Exceed the budget without writing an event. The relay then starts reading the slot although its broker is unreachable.
+    // Exceed the budget without writing an event. The relay then starts reading the slot although
+    // its broker is unreachable.
     fixture.write(0, 1, 2 * MIB).await;
     let mut relay = Relay::start(&fixture.settings);
     wait_all_confirmed(&fixture).await;
@@ -127,7 +134,8 @@ async fn capped_parking_resumes_after_unrelated_wal_is_written() {
     let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // Write 20 × 100 events and no unrelated WAL. Parking writes an event to the WAL again, so the cap of a tenth allows fewer than 200.
+    // Write 20 × 100 events and no unrelated WAL. Parking writes an event to the WAL again, so the
+    // cap of a tenth allows fewer than 200.
     fixture.sink.stop().await;
     for _ in 0..20 {
         fixture.write(100, 50, 0).await;
@@ -158,8 +166,8 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
     relay.terminate().await;
     assert_eq!(fixture.parked_count().await, 0);
 
-    // A relay that finds a slot but no stored state *adopts* the slot, assuming that someone else created it. For an adopted slot,
-    // the budget is off unless it is configured.
+    // A relay that finds a slot but no stored state *adopts* the slot, assuming that someone else
+    // created it. For an adopted slot, the budget is off unless it is configured.
     fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
     let mut relay = Relay::start(&fixture.settings);
     let status = relay.wait_status("the outage", |status| status["state"] == "blocked").await;
@@ -176,8 +184,9 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     let alertmanager = PrivateAlertmanager::start().await;
-    // These rules raise `BrokerUnreachable`, `NothingDelivered` and `Parked`, and are changed to react quickly. The default rule for
-    // `ParkingFull` applies too, and fires above 80% of `parking.max_events`.
+    // These rules raise `BrokerUnreachable`, `NothingDelivered` and `Parked`, and are changed to
+    // react quickly. The default rule for `ParkingFull` applies too, and fires above 80% of
+    // `parking.max_events`.
     let rules = json!([
         {"sinks_disconnected": {"for": "0s", "clear_after": "0s"}},
         {"seconds_since_delivery": {"above": "2s", "clear_after": "0s"}},
@@ -232,7 +241,8 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
 async fn a_reload_neither_waits_for_a_dead_sink_nor_repeats_the_events_of_another() {
     let mut fixture = create_fixture(OutageSink::proxied_kafka().await, json!({})).await;
     let OutageSink::ProxiedKafka(topics, _) = &fixture.sink else { unreachable!() };
-    // Mail goes to the healthy stdout sink `out`, and all other events go to Kafka, which is stopped below.
+    // Mail goes to the healthy stdout sink `out`, and all other events go to Kafka, which is
+    // stopped below.
     let routes = json!([{"match": {"aggregate_type": "mail"}, "sink": "out"}, {"sink": "events", "topic": topics.name("order")}]);
     let settings = fixture
         .settings
@@ -264,7 +274,8 @@ async fn a_reload_neither_waits_for_a_dead_sink_nor_repeats_the_events_of_anothe
     fixture.verify().await;
 }
 
-/// The forecast of when the WAL volume will be full must blame the archiver, whose command always fails, and not the slot.
+/// The forecast of when the WAL volume will be full must blame the archiver, whose command always
+/// fails, and not the slot.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_forecast_names_a_failing_archiver() {
     let server_settings = [

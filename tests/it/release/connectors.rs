@@ -1,12 +1,13 @@
-//! Tests that every example configuration in `connectors/` passes `init` and `check`, delivers an event, and updates the
-//! status column if it has one. Each file has a *scenario*: a function that creates the table that the file expects, runs
-//! a relay with the file, and checks the delivery.
+//! Tests that every example configuration in `connectors/` passes `init` and `check`, delivers an
+//! event, and updates the status column if it has one. Each file has a *scenario*: a function that
+//! creates the table that the file expects, runs a relay with the file, and checks the delivery.
 //!
-//! The files use example addresses on `localhost`, which the tests replace. Their Kafka routes send an event to the default topic,
-//! `outbox.event.<aggregate type>`, unless the row names its own. The expected table names, headers and paths are those that each
-//! file configures.
+//! The files use example addresses on `localhost`, which the tests replace. Their Kafka routes send
+//! an event to the default topic, `outbox.event.<aggregate type>`, unless the row names its own.
+//! The expected table names, headers and paths are those that each file configures.
 //!
-//! The submodule `compose` tests the example `docker-compose.yml`, by running its commands against local servers.
+//! The submodule `compose` tests the example `docker-compose.yml`, by running its commands against
+//! local servers.
 
 mod compose;
 
@@ -221,7 +222,8 @@ async fn rows_for_a_webhook(file: &str, database: &Database) {
     assert_delivers_to_port(file, database, nginx.port).await;
 }
 
-/// Replaces the file's NATS or webhook address with the local `port`, and asserts that its relay delivers one event.
+/// Replaces the file's NATS or webhook address with the local `port`, and asserts that its relay
+/// delivers one event.
 async fn assert_delivers_to_port(file: &str, database: &Database, port: u16) {
     let text = read_repo_file(&format!("connectors/{file}"));
     let text =
@@ -244,7 +246,8 @@ async fn assert_delivers_one_event(settings: &Settings, database: &Database) {
     relay.wait_status("the delivery", |it| it["sinks"][0]["delivered"] == 1).await;
 }
 
-/// Returns an `INSERT` into `kafka_outbox` of a row that names the default topic of `aggregate_type`.
+/// Returns an `INSERT` into `kafka_outbox` of a row that names the default topic of
+/// `aggregate_type`.
 fn insert_row_with_topic_sql(aggregate_type: &str) -> String {
     format!(
         "INSERT INTO kafka_outbox (topic, key, payload, headers)
@@ -259,7 +262,8 @@ fn insert_event_sql(aggregate_type: &str) -> String {
     )
 }
 
-/// Starts the file's relay, checks that it delivers the event that `insert` writes, and returns the running relay.
+/// Starts the file's relay, checks that it delivers the event that `insert` writes, and returns the
+/// running relay.
 async fn start_and_deliver_to_kafka(
     file: &str,
     database: &Database,
@@ -271,7 +275,8 @@ async fn start_and_deliver_to_kafka(
     relay
 }
 
-/// Runs the statement that `insert` builds for a unique aggregate type, and checks the record on that type's topic.
+/// Runs the statement that `insert` builds for a unique aggregate type, and checks the record on
+/// that type's topic.
 async fn insert_and_read_from_kafka(
     database: &Database,
     insert: impl Fn(&str) -> String,
@@ -306,8 +311,9 @@ fn example_settings(file: &str, database: &Database, rabbit: Option<&Rabbit>) ->
     settings_for_test_servers(read_repo_file(&format!("connectors/{file}")), database, rabbit)
 }
 
-/// Returns the configuration `text` with its default values, pointed at the test's servers. The slot name and the HTTP
-/// port are replaced too, because tests run concurrently. `rabbit` is `None` for a file without a RabbitMQ sink.
+/// Returns the configuration `text` with its default values, pointed at the test's servers. The
+/// slot name and the HTTP port are replaced too, because tests run concurrently. `rabbit` is `None`
+/// for a file without a RabbitMQ sink.
 fn settings_for_test_servers(
     mut text: String,
     database: &Database,
@@ -320,7 +326,8 @@ fn settings_for_test_servers(
     // Replace each `${env:NAME:-default}` with its default.
     replace(r"\$\{env:\w+:-([^}]*)\}", "$1");
 
-    // Each file must log in as the user `relay`. The login and the address are replaced separately, so that a file with another user fails.
+    // Each file must log in as the user `relay`. The login and the address are replaced separately,
+    // so that a file with another user fails.
     let url = database.relay_url();
     let (login, address) = url.split_once('@').unwrap();
     replace("postgres://relay", login);
@@ -338,7 +345,8 @@ fn settings_for_test_servers(
     Settings::from_yaml(&text)
 }
 
-/// Runs `init` and `check` with the file, and starts its relay. `rabbit` is `None` for a file without a RabbitMQ sink.
+/// Runs `init` and `check` with the file, and starts its relay. `rabbit` is `None` for a file
+/// without a RabbitMQ sink.
 async fn start_example_relay(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Relay {
     let settings = example_settings(file, database, rabbit);
     Relay::init(&settings, &database.admin_url());

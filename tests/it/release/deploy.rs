@@ -1,7 +1,9 @@
-//! The submodules test that the files shipped with the binary agree with it: the manual and its table of metrics, the
-//! Prometheus rules and their runbooks, the inhibition rules, the Grafana dashboard, the Helm chart and the systemd units.
+//! The submodules test that the files shipped with the binary agree with it: the manual and its
+//! table of metrics, the Prometheus rules and their runbooks, the inhibition rules, the Grafana
+//! dashboard, the Helm chart and the systemd units.
 //!
-//! Two submodules are helpers: `promql` checks the metrics and labels in a query, and `promtool` runs Prometheus's rule checker.
+//! Two submodules are helpers: `promql` checks the metrics and labels in a query, and `promtool`
+//! runs Prometheus's rule checker.
 
 mod dashboard;
 mod docs;
@@ -30,8 +32,8 @@ pub(crate) fn read_repo_file(name: &str) -> String {
 
 /// Returns every metric family that the relay exports.
 fn metric_families() -> Vec<Family> {
-    // `families` lists only the metrics that have been registered. `metrics_at_start` renders those of a relay that has just started,
-    // which registers all of them as a side effect.
+    // `families` lists only the metrics that have been registered. `metrics_at_start` renders those
+    // of a relay that has just started, which registers all of them as a side effect.
     metrics::metrics_at_start();
     metrics::families()
 }

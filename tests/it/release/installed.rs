@@ -1,7 +1,8 @@
-//! Tests the Debian package, the archive and the container image that `make dist` builds, on systems where nothing else
-//! is installed. `make test-dist` runs these tests as root.
+//! Tests the Debian package, the archive and the container image that `make dist` builds, on
+//! systems where nothing else is installed. `make test-dist` runs these tests as root.
 //!
-//! `dist_artifact` returns the path of the built file with a given suffix. `run_to_end` runs a command, and panics if it fails.
+//! `dist_artifact` returns the path of the built file with a given suffix. `run_to_end` runs a
+//! command, and panics if it fails.
 
 // Boots a minimal Debian system, with systemd and the package, in Linux namespaces.
 mod machine;
@@ -24,7 +25,8 @@ use crate::support::{
 
 /// Runs `program`, a relay that delivers to standard output, until it has printed an event.
 ///
-/// The relay creates its slot at startup and misses earlier rows, so this keeps inserting events while it waits.
+/// The relay creates its slot at startup and misses earlier rows, so this keeps inserting events
+/// while it waits.
 async fn assert_prints_an_event(program: Command, database: &Database) {
     let dir = TempDir::new().unwrap();
     let mut process = Process::start(program, &dir.path().join("log"));
@@ -36,19 +38,21 @@ async fn assert_prints_an_event(program: Command, database: &Database) {
     process.wait_ready(insert_and_check_log).await;
 }
 
-/// Creates a database with an outbox table. Returns it with the settings of a relay that prints its events.
+/// Creates a database with an outbox table. Returns it with the settings of a relay that prints its
+/// events.
 async fn set_up_outbox() -> (Database, Settings) {
     let database = Database::create(Server::Newest, "installed").await;
     database.create_outbox().await;
-    // `Settings::bare` configures no sink, so the relay prints to standard output. It logs in as the administrator, so that it
-    // can create its own publication and slot.
+    // `Settings::bare` configures no sink, so the relay prints to standard output. It logs in as
+    // the administrator, so that it can create its own publication and slot.
     let settings = Settings::bare(&database)
         .with("source.postgres.url", database.admin_url())
         .with("source.postgres.publication", database.name());
     (database, settings)
 }
 
-/// Unpacks the archive into the empty directory `dir`, and returns the path of its only top-level folder.
+/// Unpacks the archive into the empty directory `dir`, and returns the path of its only top-level
+/// folder.
 fn unpack_archive(dir: &TempDir) -> PathBuf {
     run_to_end(
         Command::new("tar").arg("-xzf").arg(dist_artifact(".tar.gz")).arg("-C").arg(dir.path()),
@@ -88,7 +92,8 @@ fn relative_links_in_the_installed_documents_resolve() {
     assert!(links > 100, "{links}");
 }
 
-/// The released binary is linked differently from the tests' own, so it could lack the patch of librdkafka.
+/// The released binary is linked differently from the tests' own, so it could lack the patch of
+/// librdkafka.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
 async fn the_released_binary_sends_many_partitions_in_one_request() {
@@ -110,7 +115,8 @@ async fn the_released_binary_sends_many_partitions_in_one_request() {
     database.sql().run(insert).await;
     database.wait_confirmed(database.wal_end().await).await;
 
-    // The first events can leave one by one, but only five requests may be in flight, and all other partitions share the next one.
+    // The first events can leave one by one, but only five requests may be in flight, and all other
+    // partitions share the next one.
     let produced = proxy.produced();
     assert!(produced.max_batches_per_request >= 10, "{produced:?}");
 }

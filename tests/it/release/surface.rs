@@ -1,10 +1,13 @@
-//! Tests the public surface, which is the names that users' scripts, configurations and dashboards depend on.
+//! Tests the public surface, which is the names that users' scripts, configurations and dashboards
+//! depend on.
 //!
-//! The lists in `tests/surface` are the union of all releases and only ever grow. Each test compares one list with
-//! what the program does, and fails if an entry has disappeared or a new one is not listed.
+//! The lists in `tests/surface` are the union of all releases and only ever grow. Each test
+//! compares one list with what the program does, and fails if an entry has disappeared or a new one
+//! is not listed.
 //!
-//! `list` has the helpers that read and compare the lists. The other modules cover commands and flags (`cli`), configuration keys (`yaml`),
-//! HTTP routes (`http`), fields of JSON output (`json`), metrics and alert rules (`monitoring`), and the crate's public items (`rust`).
+//! `list` has the helpers that read and compare the lists. The other modules cover commands and
+//! flags (`cli`), configuration keys (`yaml`), HTTP routes (`http`), fields of JSON output
+//! (`json`), metrics and alert rules (`monitoring`), and the crate's public items (`rust`).
 
 mod list;
 mod cli;

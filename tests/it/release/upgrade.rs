@@ -1,7 +1,9 @@
-//! Tests the upgrade to the current binary from each released commit in `tests/upgrade/releases.txt`.
+//! Tests the upgrade to the current binary from each released commit in
+//! `tests/upgrade/releases.txt`.
 //!
-//! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs neither those binaries nor
-//! git history. It starts from the schema and state that each release wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
+//! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs
+//! neither those binaries nor git history. It starts from the schema and state that each release
+//! wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
 //!
 //! The other modules support those two:
 //!

@@ -1,11 +1,14 @@
-//! Tests Avro encoding with a real schema registry and Kafka. The test in `real_registry.rs` runs these scenarios.
+//! Tests Avro encoding with a real schema registry and Kafka. The test in `real_registry.rs` runs
+//! these scenarios.
 //!
-//! `database.insert` takes an aggregate type, a key and a number `N`, and writes the payload `{"n": N}`. `wait_parked` waits
-//! until exactly the events with the given numbers are parked. `register` adds a schema to a subject, and returns its ID.
+//! `database.insert` takes an aggregate type, a key and a number `N`, and writes the payload `{"n":
+//! N}`. `wait_parked` waits until exactly the events with the given numbers are parked. `register`
+//! adds a schema to a subject, and returns its ID.
 //!
-//! `with_short_waits` shortens the relay's backoff and its delay before parking. `check` and `verify` run the commands of
-//! those names, and `findings` and `expect_finding_and_get_fix` select the findings of `check` by severity. `pgoutbox wait`
-//! returns once the committed events are processed.
+//! `with_short_waits` shortens the relay's backoff and its delay before parking. `check` and
+//! `verify` run the commands of those names, and `findings` and `expect_finding_and_get_fix` select
+//! the findings of `check` by severity. `pgoutbox wait` returns once the committed events are
+//! processed.
 
 use serde_json::{Value, json};
 
@@ -20,7 +23,8 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     registry: &PrivateRegistry,
 ) {
     let topics = Topics::new(&kafka_brokers(), "avro");
-    // An order has a long `n` and an optional `total`. The total is a `Money`: a 4-byte decimal with two fraction digits.
+    // An order has a long `n` and an optional `total`. The total is a `Money`: a 4-byte decimal
+    // with two fraction digits.
     registry.register("money", "AVRO", include_str!("../../schemas/money.avsc")).await;
     let order = json!({"schemaType": "AVRO", "schema": include_str!("../../schemas/order.avsc"), "references": [{"name": "shop.Money", "subject": "money", "version": 1}]});
     let value_id = registry.register_with(&topics.name("order-value"), order).await;
@@ -28,7 +32,8 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
 
     let database = Database::create(server, "avro").await;
     database.create_outbox().await;
-    // The empty `value` selects the default subject, which is the topic's name followed by `-value`.
+    // The empty `value` selects the default subject, which is the topic's name followed by
+    // `-value`.
     let avro = json!({"registry": PrivateRegistry::url(registry.port()), "key": {"subject": "key", "version": 1}, "value": {}});
     let settings = Settings::new(&database, &topics)
         .with("routes.0.avro", avro)
@@ -47,7 +52,8 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
         decoded
     );
 
-    // The payment's subject is not registered yet. That is not the event's fault, so it is parked in spite of `refused: drop`.
+    // The payment's subject is not registered yet. That is not the event's fault, so it is parked
+    // in spite of `refused: drop`.
     let _relay = Relay::streaming(&settings).await;
     database.insert("payment", "k", 2).await;
     database.wait_parked([2]).await;
@@ -57,12 +63,13 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     let mut records = Reader::new(&topics).read_count(2).to_vec();
     records.sort_by_key(|it| it.topic.clone());
 
-    // Confluent's wire format is a zero byte, the schema ID and the data. Avro's zigzag encoding doubles each integer.
+    // Confluent's wire format is a zero byte, the schema ID and the data. Avro's zigzag encoding
+    // doubles each integer.
     let framed = |id: u32, data: &[u8]| Some([&[0], &id.to_be_bytes()[..], data].concat());
     // The key is a string of length 1.
     assert_eq!(records[0].key, framed(key_id, b"\x02k"));
-    // The first 2 encodes `n` = 1. The second selects union branch 1, a non-null total. The last four bytes are 2.50 in
-    // hundredths.
+    // The first 2 encodes `n` = 1. The second selects union branch 1, a non-null total. The last
+    // four bytes are 2.50 in hundredths.
     assert_eq!(records[0].value, framed(value_id, &[2, 2, 0, 0, 0, 250]));
     // `\x02` selects union branch 1, the string. `\x10` encodes its length, 8.
     assert_eq!(records[1].value, framed(string_id, b"\x02\x10{\"n\": 2}"));
@@ -123,7 +130,8 @@ pub(super) async fn a_standby_loads_a_new_schema_version_and_resends_keep_their_
     // Bytes 1 to 4 of a value are its schema ID.
     assert_eq!(records[1].value.as_ref().unwrap()[1..5], new_id.to_be_bytes());
 
-    // After a restart, a resend produces the same two values, although they need different versions.
+    // After a restart, a resend produces the same two values, although they need different
+    // versions.
     standby.terminate().await;
     let _relay = Relay::streaming(&settings).await;
     tokio::task::block_in_place(|| Relay::run_command_line(&settings, "pgoutbox resend --key k"));
@@ -131,7 +139,8 @@ pub(super) async fn a_standby_loads_a_new_schema_version_and_resends_keep_their_
         Vec::from_iter(Reader::new(&topics).read_count(4).iter().map(|it| it.value.clone()));
     assert_eq!(values[..2], values[2..]);
 
-    // A local schema file selects the registered version that equals it, even if there is a newer one.
+    // A local schema file selects the registered version that equals it, even if there is a newer
+    // one.
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, schema_with_field("n")).unwrap();
     let pinned =
@@ -139,7 +148,8 @@ pub(super) async fn a_standby_loads_a_new_schema_version_and_resends_keep_their_
     let passed = check(&pinned).await.findings("ok");
     assert!(passed.iter().any(|it| it.ends_with(&format!("has schema ID {old_id}"))), "{passed:?}");
 
-    // If the records have a schema ID other than the configured one, `verify` names the setting that selects a version.
+    // If the records have a schema ID other than the configured one, `verify` names the setting
+    // that selects a version.
     let other_id = json!({"value": {"file": file.path(), "id": 999}});
     let (_, report) = verify(&pinned.with("routes.0.avro", other_id), &["--migration"]);
     assert!(report.to_string().contains("routes[0].avro.value.version"), "{report}");

@@ -1,6 +1,7 @@
 //! Tests the features of Confluent's schema registry against a mock.
 //!
-//! `database.insert(aggregate_type, key, N)` commits an event with the payload `{"n": N}`. Avro encodes a small `N` as the byte `2 * N`.
+//! `database.insert(aggregate_type, key, N)` commits an event with the payload `{"n": N}`. Avro
+//! encodes a small `N` as the byte `2 * N`.
 
 use serde_json::{Value, json};
 
@@ -36,7 +37,8 @@ impl Fixture {
         Self { registry: MockRegistry::start().await, database, topics }
     }
 
-    /// Runs `init`, and returns the settings. The first of `routes` gets the events with the key `0`, the second those with `1`, and so on.
+    /// Runs `init`, and returns the settings. The first of `routes` gets the events with the key
+    /// `0`, the second those with `1`, and so on.
     fn init(&self, mut routes: Vec<Value>) -> Settings {
         for (index, route) in routes.iter_mut().enumerate() {
             route["match"] = json!({"aggregate_id": index.to_string()});

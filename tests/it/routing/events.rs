@@ -1,5 +1,5 @@
-//! Tests how a row becomes a record: its column types, its nulls and its destination. This file has the fixture that
-//! the submodules share.
+//! Tests how a row becomes a record: its column types, its nulls and its destination. This file has
+//! the fixture that the submodules share.
 //!
 //! | Module | Tests |
 //! |---|---|
@@ -30,7 +30,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Runs the SQL `create_tables`, publishes all tables, and starts a relay. `configure` adapts its default settings.
+    /// Runs the SQL `create_tables`, publishes all tables, and starts a relay. `configure` adapts
+    /// its default settings.
     async fn start(
         server: Server,
         create_tables: &str,
@@ -45,12 +46,13 @@ impl Fixture {
         Self { relay: Relay::streaming(&settings).await, settings, topics, database }
     }
 
-    /// Runs the SQL `insert`, and asserts that the topics then receive exactly `count` records in total. Returns them
-    /// sorted by topic and event ID.
+    /// Runs the SQL `insert`, and asserts that the topics then receive exactly `count` records in
+    /// total. Returns them sorted by topic and event ID.
     async fn insert_and_read(&self, insert: &str, count: usize) -> Vec<Record> {
         self.database.sql().run(insert).await;
         let mut reader = Reader::new(&self.topics);
-        // Wait for the expected number of records, and then read to the end of the topics to detect any extra ones.
+        // Wait for the expected number of records, and then read to the end of the topics to detect
+        // any extra ones.
         reader.read_count(count);
         let mut records = reader.read_to_end().to_vec();
         assert_eq!(records.len(), count, "{records:?}");

@@ -1,8 +1,10 @@
-//! Tests the relay on the outbox tables of other frameworks. A *mapping* is the `tables` and `routes` configuration for
-//! such a table. Each is tested as `docs/frameworks.md` documents it, and as `init --example` guesses it.
+//! Tests the relay on the outbox tables of other frameworks. A *mapping* is the `tables` and
+//! `routes` configuration for such a table. Each is tested as `docs/frameworks.md` documents it,
+//! and as `init --example` guesses it.
 //!
-//! A `Case` has the SQL that creates one framework's tables and writes an event, and the record that must result. Its
-//! `guessed_key` is the key that the record has with the mapping of `init --example`.
+//! A `Case` has the SQL that creates one framework's tables and writes an event, and the record
+//! that must result. Its `guessed_key` is the key that the record has with the mapping of `init
+//! --example`.
 
 mod cases;
 
@@ -15,7 +17,8 @@ use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, 
 
 const FRAMEWORKS_PAGE: &str = include_str!("../../../docs/frameworks.md");
 
-/// Defines a test for each `test_name: CASE` pair, and one which checks that every documented mapping has a case.
+/// Defines a test for each `test_name: CASE` pair, and one which checks that every documented
+/// mapping has a case.
 macro_rules! frameworks {
     ($($name:ident: $case:ident),*) => {
         $(#[tokio::test(flavor = "multi_thread")]
@@ -43,7 +46,8 @@ frameworks!(
     watermill_is_relayed: WATERMILL
 );
 
-/// Checks the whole record that results from the first YAML block in the case's section of the manual.
+/// Checks the whole record that results from the first YAML block in the case's section of the
+/// manual.
 async fn assert_documented_mapping(case: &Case) {
     let (_, section) = FRAMEWORKS_PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
     let (_, from_yaml) = section.split_once("```yaml\n").unwrap();
@@ -64,8 +68,8 @@ async fn assert_documented_mapping(case: &Case) {
 async fn assert_guessed_mapping(case: &Case) {
     let database = create_database_with_tables(case.tables).await;
     let yaml = example_config(&database, &[]);
-    // The Rails case has the aggregate type `Billing::Invoice`, which is not valid in a topic name. Only the documented
-    // route strips the Ruby module, so remove it from the row here.
+    // The Rails case has the aggregate type `Billing::Invoice`, which is not valid in a topic name.
+    // Only the documented route strips the Ruby module, so remove it from the row here.
     let records = relay_rows(&database, &yaml, &case.rows_sql().replace("Billing::", "")).await;
     for record in records {
         assert_eq!(record.key.as_deref(), case.guessed_key.map(str::as_bytes), "{yaml}");
@@ -110,20 +114,23 @@ fn example_config(database: &Database, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Starts a relay with the tables and routes of `yaml`, runs the SQL `rows`, and returns the delivered records. The
-/// topics get a prefix that is unique to the test, which is removed again from the returned records.
+/// Starts a relay with the tables and routes of `yaml`, runs the SQL `rows`, and returns the
+/// delivered records. The topics get a prefix that is unique to the test, which is removed again
+/// from the returned records.
 async fn relay_rows(database: &Database, yaml: &str, rows: &str) -> Vec<Record> {
     let topics = Topics::new(&kafka_brokers(), "frameworks");
     let mut file: Value = serde_saphyr::from_str(yaml).unwrap();
     for route in file["routes"].as_array_mut().unwrap() {
         let Some(topic) = route.get_mut("topic") else { continue };
-        // A topic is either a template, or a regular expression rewrite whose `replace` member has the name.
+        // A topic is either a template, or a regular expression rewrite whose `replace` member has
+        // the name.
         let name = if topic.is_object() { &mut topic["replace"] } else { topic };
         *name = json!(topics.name(name.as_str().unwrap()));
     }
 
     let tables = file["source"]["postgres"]["tables"].take();
-    // The framework owns the table, so a mapping must not make the relay update its rows (`mark`) or delete them (`retention`).
+    // The framework owns the table, so a mapping must not make the relay update its rows (`mark`)
+    // or delete them (`retention`).
     assert!(tables[0].get("mark").is_none() && tables[0].get("retention").is_none(), "{yaml}");
     let settings = Settings::new(database, &topics)
         .with("source.postgres.tables", tables)

@@ -1,13 +1,16 @@
-//! Tests that pgoutbox, with a configuration imported from a Debezium connector, produces the same records as Debezium.
+//! Tests that pgoutbox, with a configuration imported from a Debezium connector, produces the same
+//! records as Debezium.
 //!
-//! Each *case* in `tests/parity` has a connector's settings, rows, the records that Debezium produced from them, and a
-//! list of the intended differences with their reasons.
+//! Each *case* in `tests/parity` has a connector's settings, rows, the records that Debezium
+//! produced from them, and a list of the intended differences with their reasons.
 //!
-//! `Fixture::run_cases` writes the cases' rows, has the given function deliver them, and returns each case's `Outcome`:
-//! its records, and any failure. `Server::Oldest` is the oldest supported PostgreSQL version.
+//! `Fixture::run_cases` writes the cases' rows, has the given function deliver them, and returns
+//! each case's `Outcome`: its records, and any failure. `Server::Oldest` is the oldest supported
+//! PostgreSQL version.
 //!
-//! `relays` runs Debezium or pgoutbox, and `record` removes from their records whatever differs from run to run. `migration_check`
-//! runs `pgoutbox verify --migration` instead of a relay, and `avro` has the tests of Avro records.
+//! `relays` runs Debezium or pgoutbox, and `record` removes from their records whatever differs
+//! from run to run. `migration_check` runs `pgoutbox verify --migration` instead of a relay, and
+//! `avro` has the tests of Avro records.
 
 mod record;
 mod case;
@@ -45,7 +48,8 @@ async fn a_polled_table_gives_the_same_records() {
     assert_only_listed_differences(&cases, &outcomes);
 }
 
-/// The notes that `pgoutbox import` prints to stderr must warn of the intended differences that each case lists.
+/// The notes that `pgoutbox import` prints to stderr must warn of the intended differences that
+/// each case lists.
 #[test]
 fn the_import_reports_every_difference() {
     let unreported_in_case = |case: &Case| {
@@ -70,8 +74,9 @@ async fn verify_finds_exactly_the_listed_differences() {
     };
     let outcomes = fixture.run_cases(&cases, verify).await;
 
-    // `check_reports` ran no relay. It wrote Debezium's records to Kafka, and had `verify --migration` compare them with the
-    // rows. An outcome has a failure if that command's report disagrees with the case's list of differences.
+    // `check_reports` ran no relay. It wrote Debezium's records to Kafka, and had `verify
+    // --migration` compare them with the rows. An outcome has a failure if that command's
+    // report disagrees with the case's list of differences.
     let mut failures = Vec::new();
     for (case, outcome) in cases.iter().zip(outcomes) {
         if let Some(failure) = outcome.failure {
@@ -92,7 +97,8 @@ async fn debezium_is_recorded() {
     }
 }
 
-/// Asserts that each case's outcome differs from Debezium's recording in exactly the ways that the case lists.
+/// Asserts that each case's outcome differs from Debezium's recording in exactly the ways that the
+/// case lists.
 fn assert_only_listed_differences(cases: &[Case], outcomes: &[Outcome]) {
     let mismatches: Vec<String> =
         cases.iter().zip(outcomes).flat_map(|(case, outcome)| case.mismatches(outcome)).collect();

@@ -1,5 +1,5 @@
-//! Runs the scenarios that need a real schema registry. They share one, because starting it takes longer than a
-//! scenario does.
+//! Runs the scenarios that need a real schema registry. They share one, because starting it takes
+//! longer than a scenario does.
 
 use super::avro::{
     a_standby_loads_a_new_schema_version_and_resends_keep_their_encoding,

@@ -1,10 +1,11 @@
-//! Tests a route's `schema` setting with a real registry. The relay looks up the schema's ID, and puts it before the
-//! unchanged payload in Confluent's wire format.
+//! Tests a route's `schema` setting with a real registry. The relay looks up the schema's ID, and
+//! puts it before the unchanged payload in Confluent's wire format.
 //!
 //! `database.insert(aggregate_type, aggregate_id, N)` commits an event with the payload `{"n": N}`.
 //!
-//! `registry.register(subject, type, schema)` adds a version and returns its schema ID. `check` runs `pgoutbox check`, and
-//! `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
+//! `registry.register(subject, type, schema)` adds a version and returns its schema ID. `check`
+//! runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given
+//! severity and texts.
 
 use serde_json::{Value, json};
 
@@ -73,12 +74,14 @@ pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     records.sort_by_key(|record| (record.topic.clone(), record.offset));
     let values: Vec<_> = records.into_iter().map(|record| record.value).collect();
 
-    // The wire format is a zero byte, the schema ID, Protobuf's message indexes if any, and the payload.
+    // The wire format is a zero byte, the schema ID, Protobuf's message indexes if any, and the
+    // payload.
     let framed = |id: u32, index: &[u8], payload: &str| {
         Some([&[0], &id.to_be_bytes()[..], index, payload.as_bytes()].concat())
     };
-    // The payment's `message_index: 1` is written as the list `[1]`: its length 1, and then its element 1. Zigzag encoding
-    // doubles both, which gives `[2, 2]`. The last event has a NULL payload, which gets no prefix.
+    // The payment's `message_index: 1` is written as the list `[1]`: its length 1, and then its
+    // element 1. Zigzag encoding doubles both, which gives `[2, 2]`. The last event has a NULL
+    // payload, which gets no prefix.
     let expected = [
         framed(first_version_id, &[], "{\"n\": 1}"),
         framed(protobuf_id, &[2, 2], "{\"n\": 2}"),

@@ -1,11 +1,12 @@
 //! Tests schemas that change in the registry while the relay runs.
 //!
-//! When an event does not match the latest known schema, the relay *refreshes* the subject from the registry. With Avro,
-//! it can also *fall back* to an older version that the event matches.
+//! When an event does not match the latest known schema, the relay *refreshes* the subject from the
+//! registry. With Avro, it can also *fall back* to an older version that the event matches.
 //!
-//! `registry.register` adds a version to a subject, and returns its schema ID. `database.insert(aggregate_type, key, N)`
-//! commits an event with the payload `{"n": N}`, and `wait_parked` waits until exactly the events with the given numbers are
-//! parked. `relay.counter` sums the series of a metric whose labels contain the given texts.
+//! `registry.register` adds a version to a subject, and returns its schema ID.
+//! `database.insert(aggregate_type, key, N)` commits an event with the payload `{"n": N}`, and
+//! `wait_parked` waits until exactly the events with the given numbers are parked. `relay.counter`
+//! sums the series of a metric whose labels contain the given texts.
 
 use std::collections::HashMap;
 
@@ -23,7 +24,8 @@ on_postgres!(
     subjects_load_at_first_use_among_thousands
 );
 
-/// Returns an Avro record schema with the integer field `n` and an optional integer field named `member`.
+/// Returns an Avro record schema with the integer field `n` and an optional integer field named
+/// `member`.
 fn avro_schema_with(member: &str) -> Value {
     let optional = json!({"name": member, "type": ["null", "int"], "default": null});
     json!({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, optional]})
@@ -35,8 +37,9 @@ async fn create_outbox_database(server: Server) -> Database {
     database
 }
 
-/// Inserts one event for each of `numbers`, spread over four keys. Its payload has the number as `n`, and a second member
-/// with the value 1. `member` is an SQL expression for the name of that member.
+/// Inserts one event for each of `numbers`, spread over four keys. Its payload has the number as
+/// `n`, and a second member with the value 1. `member` is an SQL expression for the name of that
+/// member.
 async fn insert_events(
     database: &Database,
     aggregate_type: &str,
@@ -51,14 +54,14 @@ async fn insert_events(
     database.sql().run(&sql).await;
 }
 
-/// Reads `count` records, checks the order within each key, and maps each event's number to its schema ID. The numbers
-/// must be below 64, so that Avro encodes them in one byte.
+/// Reads `count` records, checks the order within each key, and maps each event's number to its
+/// schema ID. The numbers must be below 64, so that Avro encodes them in one byte.
 fn read_schema_ids(topics: &Topics, count: usize) -> HashMap<u8, u32> {
     let mut ids = HashMap::new();
     let mut newest_by_key = HashMap::new();
     for record in Reader::new(topics).read_count(count) {
-        // A value is a zero byte, the four bytes of the schema ID, `n`, union branch 1 and the value 1. Avro's zigzag encoding
-        // doubles the last three.
+        // A value is a zero byte, the four bytes of the schema ID, `n`, union branch 1 and the
+        // value 1. Avro's zigzag encoding doubles the last three.
         let [0, a, b, c, d, doubled_number, 2, 2] = record.value.as_deref().unwrap()[..] else {
             panic!("{record:?}")
         };
@@ -77,8 +80,8 @@ fn assert_nothing_was_rejected(relay: &mut Relay) {
     assert!(!log.contains("cannot be delivered") && !log.contains("dropped"), "{log}");
 }
 
-/// Old and new instances of an application write events at the same time, with the members `fax` and `mail`
-/// respectively. The test in `real_registry.rs` runs this scenario.
+/// Old and new instances of an application write events at the same time, with the members `fax`
+/// and `mail` respectively. The test in `real_registry.rs` runs this scenario.
 pub(super) async fn a_rolling_deployment_rejects_nothing(
     server: Server,
     registry: &PrivateRegistry,
@@ -126,13 +129,14 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // Every tenth event matches no version, and is dropped once a refresh has found no newer version. Of each 20 events, 18
-    // arrive.
+    // Every tenth event matches no version, and is dropped once a refresh has found no newer
+    // version. Of each 20 events, 18 arrive.
     let some_invalid = "CASE n % 10 WHEN 0 THEN 'unknown' ELSE 'fax' END";
     insert_events(&database, "order", 0..20, some_invalid).await;
     assert_eq!(read_schema_ids(&topics, 18).len(), 18);
 
-    // While the registry is down, the invalid events are dropped when their wait for a refresh times out.
+    // While the registry is down, the invalid events are dropped when their wait for a refresh
+    // times out.
     registry.set_down(true);
     insert_events(&database, "order", 20..40, some_invalid).await;
     assert_eq!(read_schema_ids(&topics, 36).len(), 36);
@@ -143,7 +147,8 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
 
     // The events 0, 10, 20 and 30 were dropped.
     assert_eq!(relay.counter("pgoutbox_events_dropped_total", &["refused"]).await, 4.0);
-    // Even a deleted row would have left a page in the parking table, so a size of 0 proves that no event was ever parked.
+    // Even a deleted row would have left a page in the parking table, so a size of 0 proves that no
+    // event was ever parked.
     let parked = "SELECT pg_relation_size('pgoutbox.parked')";
     assert_eq!(database.sql().value(parked).await.unwrap(), "0");
 }
@@ -170,7 +175,8 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
     database.wait_parked([20, 1]).await;
 
     register(30);
-    // Event 25 triggers a refresh, which finds the new version long before the parked event's backoff ends.
+    // Event 25 triggers a refresh, which finds the new version long before the parked event's
+    // backoff ends.
     database.insert("order", "c", 25).await;
     database.wait_parked([]).await;
     let printed = relay.wait_printed(4).await;
@@ -199,7 +205,8 @@ async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server)
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // The latest version is the incompatible array. Once it is deleted, the event can fall back to the first.
+    // The latest version is the incompatible array. Once it is deleted, the event can fall back to
+    // the first.
     registry.delete_latest("order");
     insert_events(&database, "order", 0..1, "'fax'").await;
     assert_eq!(relay.wait_printed(1).await.len(), 1);
@@ -225,7 +232,8 @@ async fn subjects_load_at_first_use_among_thousands(server: Server) {
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
-    // After a restart, a resend must load the subject too. It repeats the 2 events of key 0, so the topic has 8 + 2 records.
+    // After a restart, a resend must load the subject too. It repeats the 2 events of key 0, so the
+    // topic has 8 + 2 records.
     let _relay = Relay::streaming(&settings).await;
     tokio::task::block_in_place(|| Relay::run_command_line(&settings, "pgoutbox resend --key 0"));
     assert_eq!(Reader::new(&topics).read_to_end().len(), 10);

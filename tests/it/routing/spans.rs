@@ -1,8 +1,8 @@
-//! Tests that the relay propagates a row's trace context to the record, and exports its own spans over OTLP. The
-//! simulated writer and consumer use the OpenTelemetry SDK.
+//! Tests that the relay propagates a row's trace context to the record, and exports its own spans
+//! over OTLP. The simulated writer and consumer use the OpenTelemetry SDK.
 //!
-//! `Relay::start_with` takes the settings, extra command-line arguments and environment variables. A `MockCollector` is an
-//! OTLP endpoint that records its requests.
+//! `Relay::start_with` takes the settings, extra command-line arguments and environment variables.
+//! A `MockCollector` is an OTLP endpoint that records its requests.
 
 use std::collections::HashMap;
 
@@ -34,7 +34,8 @@ on_postgres!(
 /// The start of an `INSERT` statement. A test appends the expression for the `trace` column.
 const INSERT_WITH_TRACE: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type, trace) SELECT 'order', 'k', 'x',";
-/// A W3C `traceparent` without its flags. A test appends `-01` for a sampled trace, or `-00` for an unsampled one.
+/// A W3C `traceparent` without its flags. A test appends `-01` for a sampled trace, or `-00` for an
+/// unsampled one.
 const TRACEPARENT_PREFIX: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
 
 async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
@@ -50,7 +51,8 @@ async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
     assert_one_child_span(request.body(), &writer);
 }
 
-/// Runs a Go program built on the OpenTelemetry Collector's receiver. It prints `ready`, and then each request in Base64.
+/// Runs a Go program built on the OpenTelemetry Collector's receiver. It prints `ready`, and then
+/// each request in Base64.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it needs Go: make test-collector"]
 async fn the_collectors_receiver_accepts_the_spans() {
@@ -73,7 +75,8 @@ async fn the_collectors_receiver_accepts_the_spans() {
 
 async fn a_hanging_collector_drops_spans_but_no_events(server: Server) {
     let (database, topics, settings) = set_up(server).await;
-    // This listener never answers, and the span queue is so small that most of the 100 spans overflow it.
+    // This listener never answers, and the span queue is so small that most of the 100 spans
+    // overflow it.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let environment = [
@@ -96,7 +99,8 @@ async fn a_hanging_collector_drops_spans_but_no_events(server: Server) {
 }
 
 async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server: Server) {
-    // The response is the Protobuf encoding of an OTLP partial success, with one rejected span and the message "too old".
+    // The response is the Protobuf encoding of an OTLP partial success, with one rejected span and
+    // the message "too old".
     let collector = MockCollector::start_with_response("\x0a\x0b\x08\x01\x12\x07too old").await;
     let (database, topics, settings) = set_up(server).await;
     // The topic is named after the aggregate ID, and has one partition and one replica.
@@ -116,13 +120,15 @@ async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server
     relay.wait_for_log(&["the collector rejected 1 span: too old"]).await;
     assert_eq!(relay.counter("pgoutbox_spans_total", &["failed"]).await, 1.0);
     let request = collector.requests.lock().pop().unwrap();
-    // The header's value was percent-decoded, and the empty `OTEL_EXPORTER_OTLP_TRACES_HEADERS` did not override it.
+    // The header's value was percent-decoded, and the empty `OTEL_EXPORTER_OTLP_TRACES_HEADERS` did
+    // not override it.
     assert_eq!(request.headers()["token"], "a b");
     let exported = TracesData::decode(&**request.body()).unwrap().resource_spans.remove(0);
     assert_eq!(exported.scope_spans[0].spans[0].name, format!("send {template}"));
 }
 
-/// Initializes an outbox whose column `trace` holds the trace context, and creates the topic `order`.
+/// Initializes an outbox whose column `trace` holds the trace context, and creates the topic
+/// `order`.
 async fn set_up(server: Server) -> (Database, Topics, Settings) {
     let database = Database::create(server, "spans").await;
     let topics = Topics::new(&kafka_brokers(), "spans");
@@ -136,9 +142,9 @@ async fn set_up(server: Server) -> (Database, Topics, Settings) {
     (database, topics, settings)
 }
 
-/// Relays three events, with a malformed, an unsampled and a sampled trace context, and checks their headers. The relay
-/// exports its spans to `url`. Returns the span context of the last event's writer, and the relay and database, which the
-/// caller must keep alive.
+/// Relays three events, with a malformed, an unsampled and a sampled trace context, and checks
+/// their headers. The relay exports its spans to `url`. Returns the span context of the last
+/// event's writer, and the relay and database, which the caller must keep alive.
 async fn relay_traced_events(
     server: Server,
     url: &str,
@@ -168,7 +174,8 @@ async fn relay_traced_events(
     let relay = Relay::start_with(&settings, &[], &environment);
 
     let records = Reader::new(&topics).read_count(3).to_vec();
-    // The malformed context of the first event is not propagated. The third event carries the writer's baggage.
+    // The malformed context of the first event is not propagated. The third event carries the
+    // writer's baggage.
     assert_eq!(
         (records[0].header("traceparent"), records[2].header("baggage")),
         (None, Some("a=1"))
@@ -185,7 +192,8 @@ async fn relay_traced_events(
     (writer, relay, database)
 }
 
-/// Asserts that the body of an OTLP `request` has exactly one span: the relay's send span, as a child of `writer`.
+/// Asserts that the body of an OTLP `request` has exactly one span: the relay's send span, as a
+/// child of `writer`.
 fn assert_one_child_span(request: &[u8], writer: &SpanContext) {
     let exported = TracesData::decode(request).unwrap().resource_spans.remove(0);
     assert!(format!("{:?}", exported.resource).contains("shop-relay"));

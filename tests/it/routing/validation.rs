@@ -1,10 +1,11 @@
-//! Tests the validation of payloads against local schema files, in a running relay and in `pgoutbox config test`.
+//! Tests the validation of payloads against local schema files, in a running relay and in `pgoutbox
+//! config test`.
 //!
 //! Event `n` has the payload `{"n": n}`, and the tests identify it by that number.
 //!
-//! `wait_parked` waits until exactly the given events are parked, and `with_short_waits` makes the relay park and retry
-//! sooner. `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given severity
-//! and texts.
+//! `wait_parked` waits until exactly the given events are parked, and `with_short_waits` makes the
+//! relay park and retry sooner. `check` runs `pgoutbox check`, and `expect_finding_and_get_fix`
+//! asserts that one finding has the given severity and texts.
 
 use std::fs;
 
@@ -58,8 +59,9 @@ fn config_test_applies_local_schemas_offline() {
     // The schema `order.avsc` has a long `n` and an optional `total`.
     let tests = [
         case(json!({"n": 1}), json!({"value": {"n": 1, "total": null}})),
-        // This is the same value in Confluent's wire format: the magic byte `00`, the schema ID `00000000`, `02` for `n` = 1 in
-        // zigzag encoding, and `00` for the null branch of `total`.
+        // This is the same value in Confluent's wire format: the magic byte `00`, the schema ID
+        // `00000000`, `02` for `n` = 1 in zigzag encoding, and `00` for the null branch of
+        // `total`.
         case(json!({"n": 1}), json!({"value": "\\x00000000000200"})),
         case(json!(null), json!({"value": null})),
         case(json!({"n": "1"}), json!({"outcome": "undeliverable"})),

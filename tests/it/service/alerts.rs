@@ -1,7 +1,9 @@
-//! Tests the relay's built-in alerts with a real Alertmanager. Each alert must fire, name its cause, and be resolved.
+//! Tests the relay's built-in alerts with a real Alertmanager. Each alert must fire, name its
+//! cause, and be resolved.
 //!
-//! The tests use the default rules with lower thresholds and shorter delays. This file has their shared helpers.
-//! `kafka`, `rabbitmq` and `slot` test the alerts about those subjects, and `receivers` tests how alerts reach Alertmanager or a webhook.
+//! The tests use the default rules with lower thresholds and shorter delays. This file has their
+//! shared helpers. `kafka`, `rabbitmq` and `slot` test the alerts about those subjects, and
+//! `receivers` tests how alerts reach Alertmanager or a webhook.
 
 mod kafka;
 mod rabbitmq;
@@ -15,7 +17,8 @@ use crate::support::{PrivateAlertmanager, Settings, wait_until};
 /// A private Alertmanager, with methods that wait for one relay's alerts to fire and resolve.
 pub(crate) struct AlertWatcher {
     alertmanager: PrivateAlertmanager,
-    /// The value of the `relay` label, which distinguishes this relay's alerts from those of others.
+    /// The value of the `relay` label, which distinguishes this relay's alerts from those of
+    /// others.
     relay_name: &'static str,
 }
 
@@ -24,8 +27,9 @@ impl AlertWatcher {
         Self { alertmanager: PrivateAlertmanager::start().await, relay_name: "orders" }
     }
 
-    /// Returns `settings` changed to send alerts to this Alertmanager, and to sample the slot frequently. Each of `rules` is
-    /// a metric's name and the options that override its default rule.
+    /// Returns `settings` changed to send alerts to this Alertmanager, and to sample the slot
+    /// frequently. Each of `rules` is a metric's name and the options that override its default
+    /// rule.
     pub(crate) fn configure_alerts(&self, settings: Settings, rules: &[(&str, Value)]) -> Settings {
         let rules: Vec<Value> =
             rules.iter().map(|(metric, rule)| rule_with_short_delays(metric, rule)).collect();
@@ -70,7 +74,8 @@ impl AlertWatcher {
     }
 }
 
-/// Returns an entry of `alerts.rules` for `metric` that fires and clears after 300 ms, unless `rule` sets those delays.
+/// Returns an entry of `alerts.rules` for `metric` that fires and clears after 300 ms, unless
+/// `rule` sets those delays.
 fn rule_with_short_delays(metric: &str, rule: &Value) -> Value {
     let mut rule = rule.clone();
     for (key, value) in [("for", "300ms"), ("clear_after", "300ms")] {

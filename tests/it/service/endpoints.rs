@@ -1,7 +1,7 @@
 //! Tests the HTTP endpoints that pause sinks, resend events and list parked events.
 //!
-//! The relay prints orders, and parks invoices, which no route matches. `database.insert` takes an aggregate type, a key and an
-//! event number.
+//! The relay prints orders, and parks invoices, which no route matches. `database.insert` takes an
+//! aggregate type, a key and an event number.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -256,7 +256,8 @@ async fn post(settings: &Settings, path: &str, body: Value, expected_code: u16) 
     answer
 }
 
-/// Sends a request for `route`, a method and a path, to the relay. Returns the status code and the JSON of the response.
+/// Sends a request for `route`, a method and a path, to the relay. Returns the status code and the
+/// JSON of the response.
 async fn send(settings: &Settings, route: &str, headers: &[&str], body: &str) -> (u16, Value) {
     let mut stream = TcpStream::connect(("127.0.0.1", settings.http_port())).await.unwrap();
     let headers = headers.join("\r\n");

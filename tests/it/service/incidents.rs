@@ -1,13 +1,15 @@
-//! Tests that the web UI, `/readyz`, the alerts and the commands agree about what is wrong with a relay.
+//! Tests that the web UI, `/readyz`, the alerts and the commands agree about what is wrong with a
+//! relay.
 //!
-//! A test causes two incidents, resolves them, and checks the reports after every step. The *headline* at the top of the
-//! web UI must describe the most severe incident, and the other problems are listed below it.
+//! A test causes two incidents, resolves them, and checks the reports after every step. The
+//! *headline* at the top of the web UI must describe the most severe incident, and the other
+//! problems are listed below it.
 //!
-//! The fixture's relay delivers to Kafka and RabbitMQ. Its backfill has 4,000 rows, and it parks invoices, which no route
-//! matches. For `StoppedShard`, it is the first of two shards.
+//! The fixture's relay delivers to Kafka and RabbitMQ. Its backfill has 4,000 rows, and it parks
+//! invoices, which no route matches. For `StoppedShard`, it is the first of two shards.
 //!
-//! `/page.json` is the data behind the web UI. `browser.wait_for` waits until the element with a CSS selector contains the
-//! given texts. The element `#sentence` is the headline.
+//! `/page.json` is the data behind the web UI. `browser.wait_for` waits until the element with a
+//! CSS selector contains the given texts. The element `#sentence` is the headline.
 
 mod fixture;
 
@@ -24,7 +26,8 @@ use crate::support::{
     Browser, Database, Relay, Server, Settings, wait_until, wait_while_progressing,
 };
 
-/// The incidents are ordered from the most severe to the least, so the first of a sorted set determines the headline.
+/// The incidents are ordered from the most severe to the least, so the first of a sorted set
+/// determines the headline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Incident {
     LostSlot,
@@ -107,7 +110,8 @@ fn expected(incident: Incident) -> Expected {
     }
 }
 
-/// Defines tests that cause two incidents in the order of the first array, and resolve them in the order of the second.
+/// Defines tests that cause two incidents in the order of the first array, and resolve them in the
+/// order of the second.
 macro_rules! pairs {
     ($($name:ident: $begin:expr, $end:expr;)+) => {
         $(#[tokio::test(flavor = "multi_thread")]
@@ -149,7 +153,8 @@ async fn cause_and_resolve(cause_order: [Incident; 2], resolve_order: [Incident;
         check_reports(&fixture, &mut browser, &active).await;
     }
 
-    // Without a running relay, `status` fails but still reports the lag of the slot, or of both shards.
+    // Without a running relay, `status` fails but still reports the lag of the slot, or of both
+    // shards.
     fixture.relay.kill();
     let status = Relay::command(&fixture.settings, "status", &[]);
     let text = String::from_utf8_lossy(&status.stdout);
@@ -160,7 +165,8 @@ async fn cause_and_resolve(cause_order: [Incident; 2], resolve_order: [Incident;
     assert!(shows_slot_lag || shows_lag_of_both_shards, "{status:?}");
 }
 
-/// Waits until `/page.json` reports exactly the `active` incidents, and then checks `/readyz` and the rendered web UI.
+/// Waits until `/page.json` reports exactly the `active` incidents, and then checks `/readyz` and
+/// the rendered web UI.
 async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeSet<Incident>) {
     let expectations = Vec::from_iter(active.iter().copied().map(expected));
     let Expected { tone, headline, .. } = expectations.first().copied().unwrap_or(HEALTHY);
@@ -173,7 +179,8 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         let page: Value = serde_json::from_str(&body).unwrap();
         let field_of_each =
             |list: &str, field| page[list].as_array().unwrap().iter().map(move |item| &item[field]);
-        // This converts a JSON string to text. It removes the prefix `Pgoutbox` from alert names, because `Expected` omits it.
+        // This converts a JSON string to text. It removes the prefix `Pgoutbox` from alert names,
+        // because `Expected` omits it.
         let to_text = |value: &Value| value.as_str().unwrap().replace("Pgoutbox", "");
 
         let firing = BTreeSet::from_iter(field_of_each("alerts", "name").map(to_text));
@@ -201,7 +208,8 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
     })
     .await;
 
-    // The detailed status lines must not forecast the loss of a slot that is already lost, or call a backfill a gap.
+    // The detailed status lines must not forecast the loss of a slot that is already lost, or call
+    // a backfill a gap.
     let lines = page["lines"].to_string();
     if active.contains(&LostSlot) {
         assert!(!lines.contains("until the slot may be lost"), "{lines}");
@@ -235,7 +243,8 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
     let incident_names = Vec::from_iter(active.iter().map(|it| format!("{it:?}")));
     check_widths(browser, &incident_names.join("+")).await;
 
-    // The dialog for skipping must identify the parked events without showing their payload, which is "private".
+    // The dialog for skipping must identify the parked events without showing their payload, which
+    // is "private".
     if active.iter().eq(&[Parked]) {
         browser.click("#parked [data-key^=skip]").await;
         let dialog =
@@ -246,8 +255,9 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
     }
 }
 
-/// Asserts that the page does not scroll horizontally at the widths of a phone and of a desktop. If the environment
-/// variable `SCREENSHOTS` names a directory, this also saves screenshots there under `name`.
+/// Asserts that the page does not scroll horizontally at the widths of a phone and of a desktop. If
+/// the environment variable `SCREENSHOTS` names a directory, this also saves screenshots there
+/// under `name`.
 async fn check_widths(browser: &mut Browser, name: &str) {
     for width in [390, 1000] {
         browser.resize(width, 900).await;
@@ -267,8 +277,9 @@ async fn check_widths(browser: &mut Browser, name: &str) {
     }
 }
 
-/// Asserts that `pgoutbox status` prints `headline` as its first critical problem, and that `pgoutbox check` prints it in its
-/// finding about the running relay. A relay without shards counts as shard 0.
+/// Asserts that `pgoutbox status` prints `headline` as its first critical problem, and that
+/// `pgoutbox check` prints it in its finding about the running relay. A relay without shards counts
+/// as shard 0.
 fn check_commands(fixture: &Fixture, headline: &str) {
     for (command, marker) in [("status", "critical  "), ("check", "running relay")] {
         let output = tokio::task::block_in_place(|| {

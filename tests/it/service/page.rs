@@ -1,13 +1,14 @@
 //! Tests the web UI that the relay serves at `/`, in a real browser.
 //!
-//! `browser.wait_for` waits until the element with a CSS selector contains all the given texts. `#sentence` is the page's
-//! headline, `#time-left` the time until the slot may be lost, `#held` the event that holds back the confirmed position, and
-//! `#happened` the recent activity.
+//! `browser.wait_for` waits until the element with a CSS selector contains all the given texts.
+//! `#sentence` is the page's headline, `#time-left` the time until the slot may be lost, `#held`
+//! the event that holds back the confirmed position, and `#happened` the recent activity.
 //!
-//! The relay is named `orders`, and its sink `out`. `database.insert` takes an aggregate type, a key and an event number.
+//! The relay is named `orders`, and its sink `out`. `database.insert` takes an aggregate type, a
+//! key and an event number.
 //!
-//! The submodule `attacks` tests that cross-site and unauthenticated requests are rejected, and `gaps` tests the list of tables with a
-//! gap. `pictures` takes the screenshots for the README.
+//! The submodule `attacks` tests that cross-site and unauthenticated requests are rejected, and
+//! `gaps` tests the list of tables with a gap. `pictures` takes the screenshots for the README.
 
 mod attacks;
 mod gaps;
@@ -17,8 +18,9 @@ use serde_json::json;
 
 use crate::support::{Browser, Database, Relay, Server, Settings, wait_until};
 
-/// Creates and initializes an outbox in a database named after `name_hint`. The returned settings print orders to standard
-/// output, drop `audit` events, and have no route for any other aggregate type.
+/// Creates and initializes an outbox in a database named after `name_hint`. The returned settings
+/// print orders to standard output, drop `audit` events, and have no route for any other aggregate
+/// type.
 async fn set_up_outbox(name_hint: &str) -> (Database, Settings) {
     let database = Database::create(Server::Newest, name_hint).await;
     database.create_outbox().await;
@@ -47,8 +49,8 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // The first letter of "all" is omitted, so that its case does not matter.
     browser.wait_for("#sentence", &["waiting for new events"]).await;
 
-    // The relay collects statistics per destination only while a page is open. A rate in the sink's row shows that it has
-    // noticed this page, so wait for that rate before inserting events.
+    // The relay collects statistics per destination only while a page is open. A rate in the sink's
+    // row shows that it has noticed this page, so wait for that rate before inserting events.
     browser.wait_for("#sinks tbody tr.sink", &["/s"]).await;
     for (aggregate_type, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
         let event_number = 1;
@@ -101,8 +103,8 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // Trace the key in the filter, whose event the second route has dropped.
     browser.click("#trace").await;
     browser.wait_for("#traced", &["dropped by route 2", "public.outbox", "resend"]).await;
-    // Empty the event list by selecting an outcome that no event has. While a trace is shown, the list must not say "No matching
-    // events".
+    // Empty the event list by selecting an outcome that no event has. While a trace is shown, the
+    // list must not say "No matching events".
     browser.evaluate("document.querySelector('#outcome').value = 'refused'").await;
     wait_until("no note below the trace", async || {
         browser.text("#events ol").await.filter(String::is_empty)
@@ -114,8 +116,8 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     let width = browser.evaluate("document.documentElement.scrollWidth").await;
     assert_eq!(width, 400, "it scrolls sideways");
 
-    // A hidden page sends no request, and sends one as soon as it is visible again. The script sets `document.hidden`, and
-    // returns the number of requests that this causes.
+    // A hidden page sends no request, and sends one as soon as it is visible again. The script sets
+    // `document.hidden`, and returns the number of requests that this causes.
     let count_requests_with_hidden = |hidden: bool| {
         format!(
             "(() => {{
@@ -144,12 +146,14 @@ async fn standby_blocked_and_halted_states_are_shown_with_cause_and_fix() {
     standby.wait_state("standby").await;
     browser.open(&web_ui_url(&standby_settings)).await;
     browser.wait_for("#state", &["standby"]).await;
-    // The expected texts "slot" and "the window" omit their first letter, so that its case does not matter.
+    // The expected texts "slot" and "the window" omit their first letter, so that its case does not
+    // matter.
     browser.wait_for("#sentence", &["lot", "is held by client"]).await;
     assert!(standby.terminate().await.success());
     browser.wait_for("#state", &["no response"]).await;
 
-    // Invoices have no route. Only one can be parked, so the others fill the window and block the relay.
+    // Invoices have no route. Only one can be parked, so the others fill the window and block the
+    // relay.
     assert!(first.terminate().await.success());
     let limited_parking = settings.clone().with("parking", json!({"max_events": 1}));
     let mut blocked =

@@ -1,7 +1,8 @@
-//! Tests how outgoing HTTP requests follow the environment variables `http_proxy`, `HTTPS_PROXY` and `NO_PROXY`.
+//! Tests how outgoing HTTP requests follow the environment variables `http_proxy`, `HTTPS_PROXY`
+//! and `NO_PROXY`.
 //!
-//! An `HttpMock` plays the proxy or the Alertmanager. Its closure returns the status code and body of each response, and
-//! `take_requests` returns the raw requests since the previous call.
+//! An `HttpMock` plays the proxy or the Alertmanager. Its closure returns the status code and body
+//! of each response, and `take_requests` returns the raw requests since the previous call.
 
 use std::process::Stdio;
 
@@ -10,8 +11,9 @@ use tokio::process::Command;
 
 use crate::support::{Certificates, HttpMock, free_port};
 
-/// Runs `pgoutbox` with trace logging and no other variables than `environment`, and returns its standard output and
-/// standard error. Its configuration sends alerts to the Alertmanager URL `receiver`.
+/// Runs `pgoutbox` with trace logging and no other variables than `environment`, and returns its
+/// standard output and standard error. Its configuration sends alerts to the Alertmanager URL
+/// `receiver`.
 async fn run_with_environment(
     arguments: &[&str],
     receiver: &str,

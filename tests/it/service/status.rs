@@ -1,9 +1,12 @@
-//! Tests the output and exit code of `pgoutbox status`, with and without `--watch`, against real relays in various states.
+//! Tests the output and exit code of `pgoutbox status`, with and without `--watch`, against real
+//! relays in various states.
 //!
-//! `in_fast_suite!` and `on_postgres!` register functions as tests. `Database::insert` commits an event from its aggregate type,
-//! aggregate ID and event number, by which `event_id` and `wait_parked` find it. The relay is `orders`, and its sink `out`.
+//! `in_fast_suite!` and `on_postgres!` register functions as tests. `Database::insert` commits an
+//! event from its aggregate type, aggregate ID and event number, by which `event_id` and
+//! `wait_parked` find it. The relay is `orders`, and its sink `out`.
 //!
-//! In the command's output, the line `held by` names the event that holds back the confirmed position.
+//! In the command's output, the line `held by` names the event that holds back the confirmed
+//! position.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -24,7 +27,8 @@ on_postgres!(
     watch_keeps_the_state_visible_on_a_small_terminal
 );
 
-/// Creates and initializes an outbox. Returns it with the settings of a relay that delivers to standard output.
+/// Creates and initializes an outbox. Returns it with the settings of a relay that delivers to
+/// standard output.
 async fn set_up_outbox(server: Server) -> (Database, Settings) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
@@ -41,7 +45,8 @@ fn run_status(settings: &Settings, arguments: &[&str]) -> (Option<i32>, String, 
     (status.code(), text(stdout), text(stderr))
 }
 
-/// Returns the rest of the line of `stdout` that starts with `label`. The command pads its labels to 12 columns.
+/// Returns the rest of the line of `stdout` that starts with `label`. The command pads its labels
+/// to 12 columns.
 #[track_caller]
 fn labeled_value<'a>(stdout: &'a str, label: &str) -> &'a str {
     let found = stdout.lines().find_map(|line| line.strip_prefix(&format!("{label:12}")));
@@ -136,7 +141,8 @@ async fn a_terminal_gets_the_short_view_with_each_problem_once(server: Server) {
     let settings = settings.with("routes", json!([{"match": {"aggregate_type": "order"}}]));
     let mut relay = Relay::streaming(&settings).await;
 
-    // The shared server can add warnings, for example about its unlimited WAL, so the lines are not counted.
+    // The shared server can add warnings, for example about its unlimited WAL, so the lines are not
+    // counted.
     let short = run_status_on_terminal(&settings, "");
     assert_eq!(labeled_value(&short, "state"), "streaming");
     assert!(labeled_value(&short, "waiting").starts_with("none"), "{short}");
@@ -164,7 +170,8 @@ async fn a_terminal_gets_the_short_view_with_each_problem_once(server: Server) {
     watch.process.wait().await;
 }
 
-/// Returns a command that runs `pgoutbox status` with `options` on a pseudo-terminal, which `script` provides.
+/// Returns a command that runs `pgoutbox status` with `options` on a pseudo-terminal, which
+/// `script` provides.
 fn status_on_terminal(settings: &Settings, options: &str) -> Command {
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let program = env!("CARGO_BIN_EXE_pgoutbox");
@@ -189,8 +196,8 @@ async fn a_stopped_relay_is_reported_with_one_error_and_a_fix() {
     for arguments in [&[][..], &["--json"]] {
         let (code, stdout, stderr) = run_status(&settings, arguments);
         assert_eq!(code, Some(1));
-        // The command prints a line about the slot, an error and a fix. The slot's line normally goes to standard output, but with
-        // `--json` all three go to standard error.
+        // The command prints a line about the slot, an error and a fix. The slot's line normally
+        // goes to standard output, but with `--json` all three go to standard error.
         let is_json = arguments == ["--json"];
         assert_eq!(stdout.is_empty(), is_json);
         let [slot, error, fix] = Vec::from_iter(stdout.lines().chain(stderr.lines()))[..] else {
@@ -229,8 +236,8 @@ async fn watch_continues_through_a_relay_restart_and_exits_cleanly(server: Serve
     assert!(relay.terminate().await.success());
 }
 
-/// On a terminal of 30 columns and 5 rows, a frame has only the first lines, truncated to that width, and a last line
-/// that says how many were omitted.
+/// On a terminal of 30 columns and 5 rows, a frame has only the first lines, truncated to that
+/// width, and a last line that says how many were omitted.
 async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
     let (_database, settings) = set_up_outbox(server).await;
     let mut relay = Relay::streaming(&settings).await;
@@ -244,8 +251,9 @@ async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
     terminal.stderr(Stdio::null());
     let mut watch = Watch::spawn(&mut terminal);
 
-    // The text of each line follows the escape sequence that erases the line, and a frame's last line starts with `…`.
-    // Wait for two such lines, so that a whole frame is collected between them.
+    // The text of each line follows the escape sequence that erases the line, and a frame's last
+    // line starts with `…`. Wait for two such lines, so that a whole frame is collected between
+    // them.
     watch.wait_for_line("\x1b[K… ").await;
     watch.wait_for_line("\x1b[K… ").await;
     let lines = watch.lines.lock().unwrap().clone();

@@ -1,4 +1,5 @@
-//! Tests that the HTTP endpoint serves the certificate in `http.tls`, and picks up a rotated one without a restart.
+//! Tests that the HTTP endpoint serves the certificate in `http.tls`, and picks up a rotated one
+//! without a restart.
 
 use std::fs;
 
@@ -11,8 +12,9 @@ in_fast_suite!(the_endpoint_follows_a_certificate_rotation);
 async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
     let database = Database::create(server, "https").await;
     database.create_outbox().await;
-    // Each `Certificates` has its own CA, and a certificate and key for `localhost`. The relay reads the files of `served`,
-    // which the test overwrites with those of `old` and then of `new`.
+    // Each `Certificates` has its own CA, and a certificate and key for `localhost`. The relay
+    // reads the files of `served`, which the test overwrites with those of `old` and then of
+    // `new`.
     let [old, new, served] =
         ["old", "new", "served"].map(|name| Certificates::new(name, "localhost"));
     let plain = Settings::stdout(&database);
@@ -21,8 +23,8 @@ async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
             .clone()
             .with("http.tls", json!({"cert_file": files.certificate(), "key_file": files.key()}))
     };
-    // `pgoutbox status` trusts only the certificate in the settings that it is given, so it succeeds only if the relay serves
-    // that certificate.
+    // `pgoutbox status` trusts only the certificate in the settings that it is given, so it
+    // succeeds only if the relay serves that certificate.
     let can_connect =
         |settings: &Settings| Relay::command(settings, "status", &["--json"]).status.success();
     Relay::init(&plain, &database.admin_url());
@@ -41,7 +43,8 @@ async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
         .await;
     assert!(!can_connect(&with_tls(&new)) && !can_connect(&plain));
 
-    // Halfway through a rotation, the files do not match, and the relay keeps serving the old certificate.
+    // Halfway through a rotation, the files do not match, and the relay keeps serving the old
+    // certificate.
     fs::copy(new.certificate(), served.certificate()).unwrap();
     assert!(can_connect(&with_tls(&old)));
     relay.wait_for_log(&["keeping the previous certificate"]).await;

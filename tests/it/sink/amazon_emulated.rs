@@ -1,7 +1,8 @@
 //! Tests the SQS and SNS sinks against emulators, whose FIFO queues are read with Amazon's SDK.
 //!
-//! Each event has a number in its payload. `insert_many` writes a range of numbers in one transaction, spread over 20 keys.
-//! `wait_settled_with_parked([])` waits until everything is confirmed, and nothing is parked.
+//! Each event has a number in its payload. `insert_many` writes a range of numbers in one
+//! transaction, spread over 20 keys. `wait_settled_with_parked([])` waits until everything is
+//! confirmed, and nothing is parked.
 
 use std::time::Duration;
 
@@ -32,11 +33,13 @@ async fn a_fifo_queue_has_every_event_once_and_in_order_through_20_kills() {
         })
         .await;
 
-        // The next relay repeats the whole transaction, including the events that the consumer has already deleted.
+        // The next relay repeats the whole transaction, including the events that the consumer has
+        // already deleted.
         relay.kill();
         relay = Relay::streaming(&outbox.settings).await;
 
-        // The queue deduplicates for only five minutes, so no event may stay unconfirmed for the whole test.
+        // The queue deduplicates for only five minutes, so no event may stay unconfirmed for the
+        // whole test.
         if kill.is_multiple_of(4) {
             outbox.wait_settled_with_parked([]).await;
         }

@@ -1,7 +1,8 @@
 //! Tests the SQS and SNS sinks against a server whose responses each test scripts.
 //!
-//! Each event has a number in its payload. `database.insert` takes an aggregate type, a key and that number, and `insert_many`
-//! spreads a range of numbers over 20 keys. `wait_settled_with_parked` takes the numbers that must then be parked.
+//! Each event has a number in its payload. `database.insert` takes an aggregate type, a key and
+//! that number, and `insert_many` spreads a range of numbers over 20 keys.
+//! `wait_settled_with_parked` takes the numbers that must then be parked.
 
 mod wire;
 mod server;
@@ -32,7 +33,8 @@ async fn set_up(service: Service) -> (ScriptedServer, SinkOutbox) {
 /// Starts a server, and creates an outbox whose sink `out` delivers to it with dummy credentials.
 async fn set_up_with_route(service: Service, route: Value) -> (ScriptedServer, SinkOutbox) {
     let server = ScriptedServer::start().await;
-    // On a busy machine, a request that timed out would be repeated, and the tests allow no duplicates.
+    // On a busy machine, a request that timed out would be repeated, and the tests allow no
+    // duplicates.
     let timeout = "5m";
     let sink = match service {
         Service::Sqs => json!({"sqs": {"endpoint": server.url, "timeout": timeout}}),

@@ -1,11 +1,13 @@
-//! Tests that the relay creates missing Kafka topics and RabbitMQ exchanges and queues, if it is configured to.
+//! Tests that the relay creates missing Kafka topics and RabbitMQ exchanges and queues, if it is
+//! configured to.
 //!
-//! `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
-//! `database.insert` takes an aggregate type, an aggregate ID and an event number. The Kafka sink is named `events`, and the
-//! RabbitMQ sink `tasks`.
+//! `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the
+//! given severity and texts. `database.insert` takes an aggregate type, an aggregate ID and an
+//! event number. The Kafka sink is named `events`, and the RabbitMQ sink `tasks`.
 //!
-//! `topics.name` adds the test's unique prefix to a topic name. Unless a test sets `routes`, an event's aggregate type selects its topic.
-//! `read_count` waits for that many records. The string `created` is only a label in the names of the test's database and broker objects.
+//! `topics.name` adds the test's unique prefix to a topic name. Unless a test sets `routes`, an
+//! event's aggregate type selects its topic. `read_count` waits for that many records. The string
+//! `created` is only a label in the names of the test's database and broker objects.
 
 use serde_json::json;
 
@@ -21,8 +23,8 @@ on_postgres!(
 );
 on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
 
-/// The shared broker can create topics automatically, but gives them six partitions. A topic with the configured two
-/// partitions was therefore created by the relay.
+/// The shared broker can create topics automatically, but gives them six partitions. A topic with
+/// the configured two partitions was therefore created by the relay.
 async fn missing_topics_are_created_before_their_first_event(server: Server) {
     let database = Database::create(server, "created").await;
     database.create_outbox().await;
@@ -44,7 +46,8 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     check(&settings).await.expect_finding_and_get_fix("ok", &[&orders, announcement]);
     assert!(!topics.exists("orders"), "created by a look");
 
-    // A topic with a fixed name is created at startup, and one from a template when its first event arrives.
+    // A topic with a fixed name is created at startup, and one from a template when its first event
+    // arrives.
     let _relay = Relay::streaming(&settings).await;
     wait_until("the topic, before there is an event", async || {
         topics.exists("orders").then_some(())
@@ -100,8 +103,8 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
         {"exchange": "${aggregate_type}", "routing_key": "a.b"},
     ]);
     let settings = Settings::rabbit(&database, &rabbit)
-        // Each exchange gets a queue named `EXCHANGE.all`, with the binding key `a.*`. For the default exchange `""`, the relay
-        // creates the queue that the routing key names.
+        // Each exchange gets a queue named `EXCHANGE.all`, with the binding key `a.*`. For the
+        // default exchange `""`, the relay creates the queue that the routing key names.
         .with("sinks.tasks.rabbitmq.create", json!({"queues": {"${exchange}.all": "a.*"}}))
         .with("routes", routes);
     Relay::init(&settings, &database.admin_url());

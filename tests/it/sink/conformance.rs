@@ -1,16 +1,16 @@
-//! Tests the guarantees that every sink must keep, with the real binary. A new sink adds a [`Receiver`] and a setup
-//! function.
+//! Tests the guarantees that every sink must keep, with the real binary. A new sink adds a
+//! [`Receiver`] and a setup function.
 //!
-//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
-//! then be parked, so `[]` means that none is.
+//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of
+//! the events that must then be parked, so `[]` means that none is.
 //! `database.insert` takes an event's aggregate type, aggregate ID and number.
 //!
-//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a range of event numbers,
-//! spread over 20 keys. `assert_complete_and_ordered(numbers, count)` checks that the events `0..count` have arrived in order
-//! per key.
+//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a
+//! range of event numbers, spread over 20 keys. `assert_complete_and_ordered(numbers, count)`
+//! checks that the events `0..count` have arrived in order per key.
 //!
-//! A proxy's `freeze` stops all traffic until `resume`, `reset` closes the existing connections, and `close` refuses
-//! connections until `listen`.
+//! A proxy's `freeze` stops all traffic until `resume`, `reset` closes the existing connections,
+//! and `close` refuses connections until `listen`.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ const MAX_MESSAGE_BYTES: usize = 20_000;
 /// The emulators of SQS and SNS are tested with the limit that the sinks enforce themselves.
 const MAX_AMAZON_MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// Defines a module for each test function, with one test per sink. That test passes it the sink's [`Setup`].
+/// Defines a module for each test function, with one test per sink. That test passes it the sink's
+/// [`Setup`].
 macro_rules! on_every_sink {
     ($($test:ident),+) => { $(on_every_sink!($test: kafka, kafka_without_merged_requests, rabbitmq, http, nats, sqs, sns);)+ };
     ($test:ident: $($sink:ident),+) => {
@@ -71,7 +72,8 @@ enum Receiver {
 impl Receiver {
     /// Returns the number of every event received so far, in order of arrival.
     async fn received_numbers(&mut self) -> Vec<u32> {
-        // The HTTP and NATS readers can skip their first messages, but here they read from the start.
+        // The HTTP and NATS readers can skip their first messages, but here they read from the
+        // start.
         let skipped_messages = 0;
         match self {
             Self::Kafka(topics) => Reader::new(topics)
@@ -98,7 +100,8 @@ impl Receiver {
     }
 }
 
-/// An outbox whose sink `out` reaches the receiver through the proxy, which lets a test inject network faults.
+/// An outbox whose sink `out` reaches the receiver through the proxy, which lets a test inject
+/// network faults.
 type Setup = (SinkOutbox, Proxy, Receiver);
 
 fn port_of_url(url: &str) -> u16 {
@@ -130,8 +133,9 @@ async fn kafka_with(partitions: i32, merge_requests: bool) -> Setup {
             &[("max.message.bytes", &MAX_MESSAGE_BYTES.to_string())],
         )
         .await;
-    // Kafka applies the limit to a whole batch after compression. Small batches keep ordinary events below the limit, and
-    // turning compression off keeps an event that is padded with filler bytes above it.
+    // Kafka applies the limit to a whole batch after compression. Small batches keep ordinary
+    // events below the limit, and turning compression off keeps an event that is padded with
+    // filler bytes above it.
     let properties = json!({"compression.type": "none", "batch.size": MAX_MESSAGE_BYTES / 2});
     let brokers = format!("127.0.0.1:{}", proxy.port());
     let sink =
@@ -145,7 +149,8 @@ async fn kafka_with(partitions: i32, merge_requests: bool) -> Setup {
 
 async fn rabbitmq() -> Setup {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "conformance");
-    // Give the relay's user all permissions in the virtual host, and create the queue `q` without any queue arguments.
+    // Give the relay's user all permissions in the virtual host, and create the queue `q` without
+    // any queue arguments.
     rabbit.allow_everything();
     rabbit.create_queue("q", QueueKind::Classic, json!({}));
     let proxy = Proxy::start(port_of_url(&rabbit.relay_url())).await;
@@ -208,7 +213,8 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     outbox.insert_many(0..100).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Crash the relay while the proxy forwards nothing. Any event that it had wrongly confirmed would be lost.
+    // Crash the relay while the proxy forwards nothing. Any event that it had wrongly confirmed
+    // would be lost.
     proxy.freeze();
     outbox.insert_many(100..300).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -299,8 +305,9 @@ async fn a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_
     outbox.wait_settled_with_parked([]).await;
     assert!(!relay.log().contains("cannot be delivered"), "{}", relay.log());
 
-    // The sink now hangs. The relay has read 200 events so far, so its window of 100 is full when it has read 300. The event
-    // for the healthy sink can be read only after the circuit breaker has opened and the waiting events are parked.
+    // The sink now hangs. The relay has read 200 events so far, so its window of 100 is full when
+    // it has read 300. The event for the healthy sink can be read only after the circuit
+    // breaker has opened and the waiting events are parked.
     proxy.freeze();
     outbox.insert_many(200..600).await;
     relay.wait_status("a full window", |it| it["events_received"].as_u64() >= Some(300)).await;

@@ -1,14 +1,18 @@
-//! Tests destinations that hang, throttle or fail for some keys. The simulation checks the timing of these cases.
+//! Tests destinations that hang, throttle or fail for some keys. The simulation checks the timing
+//! of these cases.
 //!
-//! Each event has a number in its payload. Unless a test gives each event its own key, event `n` has the key `n % 20`.
-//! Waiting for the outbox to settle takes the numbers of the events that must then be parked, so `[]` means that none is.
+//! Each event has a number in its payload. Unless a test gives each event its own key, event `n`
+//! has the key `n % 20`. Waiting for the outbox to settle takes the numbers of the events that must
+//! then be parked, so `[]` means that none is.
 //!
-//! `set_up_webhook` starts a receiver, and creates an outbox with the given route to it. The receiver's `read(n)` returns the
-//! requests that it has accepted after the first `n`, whereas `requests()` counts all attempts.
+//! `set_up_webhook` starts a receiver, and creates an outbox with the given route to it. The
+//! receiver's `read(n)` returns the requests that it has accepted after the first `n`, whereas
+//! `requests()` counts all attempts.
 //!
-//! `respond_with` chooses each request's status: 204 accepts the event, 422 rejects it permanently, and `HANG` never answers.
-//! `database.insert` takes an aggregate type, a key and an event number. `parked_numbers` lists the events in
-//! `pgoutbox.parked` that have the given state. `run_pgoutbox` returns whether a command succeeded, and its output.
+//! `respond_with` chooses each request's status: 204 accepts the event, 422 rejects it permanently,
+//! and `HANG` never answers. `database.insert` takes an aggregate type, a key and an event number.
+//! `parked_numbers` lists the events in `pgoutbox.parked` that have the given state. `run_pgoutbox`
+//! returns whether a command succeeded, and its output.
 
 use std::process::Command;
 
@@ -22,7 +26,8 @@ use crate::support::{
     wait_until,
 };
 
-/// Returns the numbers of the events that the webhook has accepted, except for the first `skipped` ones.
+/// Returns the numbers of the events that the webhook has accepted, except for the first `skipped`
+/// ones.
 fn accepted_numbers(server: &WebhookServer, skipped: usize) -> Vec<u32> {
     server.read(skipped).iter().map(|it| event_number_in(&it.body)).collect()
 }
@@ -81,7 +86,8 @@ async fn a_rejection_counts_towards_the_attempt_limit() {
     outbox.insert_many(0..21).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Event 0 becomes a dead letter after one attempt, so event 20 of the same key is delivered with the others.
+    // Event 0 becomes a dead letter after one attempt, so event 20 of the same key is delivered
+    // with the others.
     assert_eq!(outbox.database.parked_numbers("dead").await, [0]);
     assert_eq!(server.read(0).len(), 20);
 }
@@ -90,8 +96,8 @@ async fn a_rejection_counts_towards_the_attempt_limit() {
 async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) == 0 { 422 } else { 204 });
-    // The outbox's settings normally park a held event after 1 s. Restore the relay's longer default, so that the rejected event
-    // 0 stays in memory until the stop parks it.
+    // The outbox's settings normally park a held event after 1 s. Restore the relay's longer
+    // default, so that the rejected event 0 stays in memory until the stop parks it.
     let mut settings = outbox.settings.clone();
     settings.has_short_waits = false;
     let mut relay = Relay::streaming(&settings).await;
@@ -99,9 +105,10 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let end = outbox.database.wal_end().await;
     wait_until("the healthy events", async || (server.read(0).len() == 9).then_some(())).await;
 
-    // During the stop, the relay writes event 0 to `pgoutbox.parked`. A table lock delays that write until event 11 has been
-    // committed, so that a new event precedes the write in the WAL, as it would under load. The relay must still confirm the
-    // events 0 to 9, which end at `end`.
+    // During the stop, the relay writes event 0 to `pgoutbox.parked`. A table lock delays that
+    // write until event 11 has been committed, so that a new event precedes the write in the
+    // WAL, as it would under load. The relay must still confirm the events 0 to 9, which end at
+    // `end`.
     let locker = outbox.database.connect().await;
     let sql = outbox.database.sql();
     outbox.insert_many(10..11).await;
@@ -125,7 +132,8 @@ async fn a_resend_retries_in_order_and_abandons_only_a_key_that_keeps_failing() 
     outbox.insert_many(0..100).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Event 20 of key 0 fails once. Event 21 of key 1 always fails, so it and that key's three later events are not resent.
+    // Event 20 of key 0 fails once. Event 21 of key 1 always fails, so it and that key's three
+    // later events are not resent.
     let mut first_failure = Some(404);
     server.respond_with(move |request| match event_number_in(&request.body) {
         20 => first_failure.take().unwrap_or(204),
@@ -142,8 +150,8 @@ async fn a_resend_retries_in_order_and_abandons_only_a_key_that_keeps_failing() 
     let resent_for_key =
         |key| Vec::from_iter(accepted_numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
     assert_eq!([resent_for_key(0), resent_for_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
-    // There are 100 original deliveries, 96 resent events, 1 failure of event 20, and 4 failures of event 21, after which a
-    // resend gives up on a key.
+    // There are 100 original deliveries, 96 resent events, 1 failure of event 20, and 4 failures of
+    // event 21, after which a resend gives up on a key.
     assert_eq!(server.requests(), 100 + 96 + 1 + 4);
 }
 
@@ -153,7 +161,8 @@ async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..40).await;
     outbox.wait_settled_with_parked([]).await;
-    // From now on every request fails, so the resend cannot finish the keys that it starts, even when it is canceled.
+    // From now on every request fails, so the resend cannot finish the keys that it starts, even
+    // when it is canceled.
     server.respond_with(|_| 401);
     Relay::run_command_line(&outbox.settings, "pgoutbox resend --all --no-wait");
     relay.wait_for_log(&["cannot resend events"]).await;
@@ -170,7 +179,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     topics.create("order", partitions, replicas, &[]).await;
     let name = topics.name("order");
 
-    // Limit the relay to 30 kB/s. The topic's unique name is also its client ID, so that no other test is affected.
+    // Limit the relay to 30 kB/s. The topic's unique name is also its client ID, so that no other
+    // test is affected.
     let mut quota = Command::new("java");
     quota.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(kafka_libraries() + "/*");
     quota.args([
@@ -193,7 +203,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     outbox.insert_with_distinct_keys("order", 0..1200, padding_bytes).await;
     relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
     outbox.wait_settled_with_parked([]).await;
-    // The relay must not report the sink as blocked, replace a producer or resize the producer pool.
+    // The relay must not report the sink as blocked, replace a producer or resize the producer
+    // pool.
     assert!(
         !["blocked", "replacing", "resized"].iter().any(|it| relay.log().contains(it)),
         "{}",
@@ -202,7 +213,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1200);
 }
 
-/// Kafka treats `.` and `_` in topic names as colliding, so it cannot create `a.b` while `a_b` exists.
+/// Kafka treats `.` and `_` in topic names as colliding, so it cannot create `a.b` while `a_b`
+/// exists.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_name_that_collides_is_explained() {
     let topics = Topics::new(&kafka_brokers(), "collision");
@@ -217,13 +229,14 @@ async fn a_topic_name_that_collides_is_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
-    // The long session timeout keeps the controller from noticing the frozen broker. Otherwise its partition would have no
-    // leader, instead of one that hangs.
+    // The long session timeout keeps the controller from noticing the frozen broker. Otherwise its
+    // partition would have no leader, instead of one that hangs.
     let properties = vec![("broker.session.timeout.ms", "600000".to_owned())];
     let options = KafkaOptions { more_brokers: 1, properties, ..KafkaOptions::default() };
     let kafka = PrivateKafka::start(&options).await;
     let topics = Topics::new(&kafka.brokers(), "leader");
-    // The topic `order` has a partition on each broker, and `healthy` is only on the first, whose node ID is 1.
+    // The topic `order` has a partition on each broker, and `healthy` is only on the first, whose
+    // node ID is 1.
     topics.create_spread("order").await;
     // The argument lists the replicas' node IDs for each partition.
     topics.create_on("healthy", &[&[1]]).await;
@@ -234,8 +247,8 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     outbox.insert_many(0..100).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Freeze the second broker, whose index is 1. Its events would fill the window of 200, so the relay must park them in order to
-    // reach the healthy event 1000.
+    // Freeze the second broker, whose index is 1. Its events would fill the window of 200, so the
+    // relay must park them in order to reach the healthy event 1000.
     kafka.signal(1, "STOP");
     outbox.insert_many(100..1000).await;
     outbox.database.insert("healthy", "a", 1000).await;

@@ -1,9 +1,9 @@
-//! Provides [`SinkDriver`], which runs one real sink without a database, for tests of broker-specific behavior. It feeds
-//! events through the core's lane scheduler, and records the sink's reports. [`super::conformance`] tests the guarantees
-//! with the whole relay.
+//! Provides [`SinkDriver`], which runs one real sink without a database, for tests of
+//! broker-specific behavior. It feeds events through the core's lane scheduler, and records the
+//! sink's reports. [`super::conformance`] tests the guarantees with the whole relay.
 //!
-//! A sink reports an event as *acknowledged* if it was delivered, as *rejected* if it can never be delivered, and as
-//! *returned* if the attempt failed but a retry may succeed.
+//! A sink reports an event as *acknowledged* if it was delivered, as *rejected* if it can never be
+//! delivered, and as *returned* if the attempt failed but a retry may succeed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +42,8 @@ pub(crate) struct ReturnedEvent {
     pub(crate) failure: Failure,
 }
 
-/// Drives one sink. Events are identified by number, counting from 0 in the order in which they were pushed.
+/// Drives one sink. Events are identified by number, counting from 0 in the order in which they
+/// were pushed.
 pub(crate) struct SinkDriver {
     sink: Sink,
     mailbox: Mailbox,
@@ -51,7 +52,8 @@ pub(crate) struct SinkDriver {
     /// Every pushed event, indexed by its number.
     events: Vec<RoutedEvent>,
     parked: BTreeSet<u64>,
-    /// Maps each blocked destination to the broker's error code. The key `None` stands for the whole sink.
+    /// Maps each blocked destination to the broker's error code. The key `None` stands for the
+    /// whole sink.
     blocked: BTreeMap<Option<String>, String>,
     pub(crate) policy: Policy,
     /// Whether returned events are retried. If not, they are settled without a delivery.
@@ -61,9 +63,11 @@ pub(crate) struct SinkDriver {
     /// The number of each rejected event, with the reason.
     pub(crate) poison: Vec<(u64, Failure)>,
     pub(crate) returned: Vec<ReturnedEvent>,
-    /// The in-flight events that the sink has taken back from its client, and that the broker is certain never to receive.
+    /// The in-flight events that the sink has taken back from its client, and that the broker is
+    /// certain never to receive.
     pub(crate) withdrawn: Vec<u64>,
-    /// How often the sink has discarded its in-flight events and asked for them to be enqueued again.
+    /// How often the sink has discarded its in-flight events and asked for them to be enqueued
+    /// again.
     pub(crate) resets: usize,
 }
 
@@ -115,7 +119,8 @@ impl SinkDriver {
         self.retry_parked();
     }
 
-    /// Asks the sink to stop transmitting its in-flight events and hand them back, as the relay does during an outage.
+    /// Asks the sink to stop transmitting its in-flight events and hand them back, as the relay
+    /// does during an outage.
     pub(crate) fn recall_in_flight(&mut self) {
         self.sink.withdraw_all();
     }
@@ -142,7 +147,8 @@ impl SinkDriver {
         self.order.unsettled_count()
     }
 
-    /// Returns how many events were acknowledged, dropped or skipped. Unlike in the relay, parked events do not count.
+    /// Returns how many events were acknowledged, dropped or skipped. Unlike in the relay, parked
+    /// events do not count.
     pub(crate) fn settled_count(&self) -> usize {
         self.events.len() - self.unsettled_count() - self.parked_count()
     }
@@ -156,7 +162,8 @@ impl SinkDriver {
         self.returned.iter().filter(|it| it.code == code).count()
     }
 
-    /// Returns the broker's error code if `destination` is blocked. Pass `None` to ask about the whole sink.
+    /// Returns the broker's error code if `destination` is blocked. Pass `None` to ask about the
+    /// whole sink.
     pub(crate) fn blocked_code(&self, destination: Option<&str>) -> Option<&str> {
         self.blocked.get(&destination.map(str::to_owned)).map(String::as_str)
     }
@@ -165,7 +172,8 @@ impl SinkDriver {
         self.run_until("all are settled or parked", |it| it.unsettled_count() == 0).await;
     }
 
-    /// Handles reports until `done` returns true. If the sink stalls, this panics with `what`, the awaited condition.
+    /// Handles reports until `done` returns true. If the sink stalls, this panics with `what`, the
+    /// awaited condition.
     pub(crate) async fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             let what = format!(
@@ -186,7 +194,8 @@ impl SinkDriver {
         self.sink.stop(Duration::from_secs(5)).await;
     }
 
-    /// Waits for a report or for the next retry to be due, handles all reports, and sends the events that are ready.
+    /// Waits for a report or for the next retry to be due, handles all reports, and sends the
+    /// events that are ready.
     async fn step(&mut self) {
         // If no retry is pending, an hour stands for no deadline.
         let due = self.order.next_due().unwrap_or(Instant::now() + Duration::from_secs(3600));
@@ -198,7 +207,8 @@ impl SinkDriver {
         for report in reports {
             match report {
                 Report::Outcome(id, outcome) => self.record_outcome(id, outcome, now),
-                // The sink has given up its events in flight. They are queued again, and `pace` says how many may be sent at once.
+                // The sink has given up its events in flight. They are queued again, and `pace`
+                // says how many may be sent at once.
                 Report::Reset(pace) => {
                     self.order.reset(pace, now);
                     self.resets += 1;
@@ -210,11 +220,13 @@ impl SinkDriver {
                         }
                     }
                 }
-                // `Room` means that the sink accepts events again, and the end of this method sends them anyway. `Stalled` would open a
-                // circuit breaker, which this driver does not have. `Batch` matters only to breakers and limits.
+                // `Room` means that the sink accepts events again, and the end of this method sends
+                // them anyway. `Stalled` would open a circuit breaker, which this
+                // driver does not have. `Batch` matters only to breakers and limits.
                 Report::Room | Report::Stalled { .. } | Report::Batch(_) => {}
                 Report::Relane(lane) => {
-                    // The events in this lane may now belong elsewhere, for example because a topic's partitions are known.
+                    // The events in this lane may now belong elsewhere, for example because a
+                    // topic's partitions are known.
                     self.order
                         .reassign_lane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
                 }
@@ -235,7 +247,8 @@ impl SinkDriver {
     fn record_outcome(&mut self, id: DeliveryId, outcome: Outcome, now: Instant) {
         let number = self.order.get(id).expect("a delivery has one outcome").event;
         match outcome {
-            // `Appended` is an acknowledgement that also says where the broker has stored the event.
+            // `Appended` is an acknowledgement that also says where the broker has stored the
+            // event.
             Outcome::Acknowledged | Outcome::Appended(_) => {
                 self.acked.insert(number);
             }
@@ -261,7 +274,8 @@ impl SinkDriver {
         self.order.settle(id, self.is_acked(number), now);
     }
 
-    /// Queues the events `numbers` in their lanes, and then passes ready events to the sink until it declines one.
+    /// Queues the events `numbers` in their lanes, and then passes ready events to the sink until
+    /// it declines one.
     fn queue_and_send(&mut self, numbers: impl IntoIterator<Item = u64>) {
         let event = |n: u64| &self.events[n as usize];
         let now = Instant::now();
@@ -270,7 +284,8 @@ impl SinkDriver {
             self.order.push(number, lane, lane_accepts_events, now);
         }
 
-        // Park every queued event that has an earlier parked event with the same destination and key.
+        // Park every queued event that has an earlier parked event with the same destination and
+        // key.
         if !self.parked.is_empty() {
             let key = |n| (&event(n).destination, &event(n).key);
             let behind_parked = self.order.take_if(now, |queued, _| {
@@ -294,7 +309,8 @@ fn broker_error_code(failure: &Failure) -> String {
     failure.error_code().unwrap_or("?").to_owned()
 }
 
-/// Builds an event with the header `id` and an arbitrary fixed time. It has neither a message key nor an ordering key.
+/// Builds an event with the header `id` and an arbitrary fixed time. It has neither a message key
+/// nor an ordering key.
 pub(crate) fn routed_event(
     destination: Destination,
     id: &str,
@@ -316,7 +332,8 @@ pub(crate) fn routed_event(
             // Each value is paired with the index of its name.
             values: [(0, Some(Bytes::copy_from_slice(id.as_bytes())))].into_iter().collect(),
         },
-        // The source row is an empty placeholder, with no columns and no value for any of the five roles.
+        // The source row is an empty placeholder, with no columns and no value for any of the five
+        // roles.
         event: OutboxEvent {
             shape: Arc::new(Shape {
                 declarations: Vec::new(),

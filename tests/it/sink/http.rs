@@ -1,15 +1,17 @@
 //! Tests the HTTP sink, mostly against a webhook receiver behind nginx.
 //!
-//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
-//! then be parked, so `[]` means that none is.
+//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of
+//! the events that must then be parked, so `[]` means that none is.
 //!
-//! `database.insert` takes an aggregate type, a key and that number. `server.read(0)` returns all requests that the
-//! receiver has accepted; its argument is how many to skip. `SinkOutbox::create` takes a sink, named `out`, and a route.
+//! `database.insert` takes an aggregate type, a key and that number. `server.read(0)` returns all
+//! requests that the receiver has accepted; its argument is how many to skip. `SinkOutbox::create`
+//! takes a sink, named `out`, and a route.
 //!
-//! `server.respond_with` chooses each request's status: 204 accepts the event, and `HANG` never answers. A request's
-//! `destination` is its path and query. `insert_many` writes a range of event numbers, and gives event `n` the key `n % 20`.
-//! `insert_with_padding_and_headers` takes a key, a number, a count of filler bytes and the value of the column `headers`.
-//! `run_pgoutbox` returns whether a command succeeded, and its output. `Certificates::new` takes a CA name and a host.
+//! `server.respond_with` chooses each request's status: 204 accepts the event, and `HANG` never
+//! answers. A request's `destination` is its path and query. `insert_many` writes a range of event
+//! numbers, and gives event `n` the key `n % 20`. `insert_with_padding_and_headers` takes a key, a
+//! number, a count of filler bytes and the value of the column `headers`. `run_pgoutbox` returns
+//! whether a command succeeded, and its output. `Certificates::new` takes a CA name and a host.
 
 use std::time::Duration;
 
@@ -30,7 +32,8 @@ pub(super) async fn set_up_webhook(route: Value) -> (WebhookServer, SinkOutbox) 
     (server, outbox)
 }
 
-/// Returns the sink configuration for `server`. It has `hunter2` wherever a secret can be, so that tests can detect leaks.
+/// Returns the sink configuration for `server`. It has `hunter2` wherever a secret can be, so that
+/// tests can detect leaks.
 pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
     json!({"http": {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
@@ -51,7 +54,8 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     .await;
     let _relay = Relay::streaming(&outbox.settings).await;
 
-    // Events 0 to 4 have unsafe path segments, and events 5 to 8 have reserved or malformed headers. All are parked.
+    // Events 0 to 4 have unsafe path segments, and events 5 to 8 have reserved or malformed
+    // headers. All are parked.
     for (n, segment) in (0..).zip(["..", ".", "", "../admin", "a\\b"]) {
         outbox.database.insert(segment, &n.to_string(), n).await;
     }
@@ -79,7 +83,8 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     outbox.wait_settled_with_parked(0..9).await;
 
     let [encoded, overriding] = &*server.read(0) else { panic!("{:?}", server.read(0)) };
-    // The route's path and query are appended to those of the sink's URL. `ce-subject` is the aggregate ID.
+    // The route's path and query are appended to those of the sink's URL. `ce-subject` is the
+    // aggregate ID.
     assert_eq!(encoded.destination, "/hunter2/%252e%3F%23%40?key=hunter2&k=%C3%A9%20%26%2F");
     assert_eq!(
         ["ce-subject", "content-type", "authorization"].map(|it| &encoded.headers[it]),
@@ -95,7 +100,8 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
 async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     let (server, outbox) =
         set_up_webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
-    // The path is `/hunter2/KEY`, and each event's key is the status to respond with. The dead letter path gets 204.
+    // The path is `/hunter2/KEY`, and each event's key is the status to respond with. The dead
+    // letter path gets 204.
     server.respond_with(|request| {
         let after_prefix = &request.destination["/hunter2/".len()..];
         let status_digits = &after_prefix[..3];
@@ -105,7 +111,8 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     for status in [307, 401, 404, 422, 503] {
         outbox.database.insert("order", &status.to_string(), status).await;
     }
-    // Only 422 makes an event a dead letter. The event that gets 503 is retried without being parked yet.
+    // Only 422 makes an event a dead letter. The event that gets 503 is retried without being
+    // parked yet.
     outbox.database.wait_parked([307, 401, 404]).await;
     let dead = wait_until("the dead letter", async || server.read(0).pop()).await;
     assert_eq!(
@@ -187,8 +194,9 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
     outbox.database.insert("order", "a", 0).await;
     outbox.database.insert("order", "a", 1).await;
 
-    // The server first sends nothing, so event 0 times out. Its retry gets the status 200 with a body that never comes, and
-    // event 1 gets 200 with an endless body. The relay must close each connection, and count both 200s as deliveries.
+    // The server first sends nothing, so event 0 times out. Its retry gets the status 200 with a
+    // body that never comes, and event 1 gets 200 with an endless body. The relay must close
+    // each connection, and count both 200s as deliveries.
     let head = b"HTTP/1.1 200 OK\r\n\r\n";
     for (head, is_endless) in [(&[][..], false), (head, false), (head, true)] {
         let serve = async {
@@ -227,9 +235,9 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
-    // The events 0 to 19 have different keys, and all fail. The aim is to make the relay conclude that the whole path is broken.
-    // A failure counts as evidence for that conclusion only while no other event is in flight,
-    // so insert the first five one at a time.
+    // The events 0 to 19 have different keys, and all fail. The aim is to make the relay conclude
+    // that the whole path is broken. A failure counts as evidence for that conclusion only
+    // while no other event is in flight, so insert the first five one at a time.
     for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
         relay
@@ -269,8 +277,9 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
     assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| event_number_in(&it.body))), [1, 0]);
 }
 
-/// Asserts that `resend --dry-run` warns that it may omit a key with parked events. The outbox must have one delivered
-/// event of the key `healthy`, and one event of the key `failing` that a 503 has parked.
+/// Asserts that `resend --dry-run` warns that it may omit a key with parked events. The outbox must
+/// have one delivered event of the key `healthy`, and one event of the key `failing` that a 503 has
+/// parked.
 fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
     let dry_run = |arguments: &[&str]| {
         run_pgoutbox(&outbox.settings, "resend", &[arguments, &["--dry-run"]].concat())
@@ -280,8 +289,8 @@ fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
         assert!(!passed && output.contains("may be omitted"), "{output}");
     }
 
-    // Without `--strict`, the dry run passes and counts both keys. The 503 may be an outage of the receiver, in which case a
-    // real resend would wait and then send the key `failing` too.
+    // Without `--strict`, the dry run passes and counts both keys. The 503 may be an outage of the
+    // receiver, in which case a real resend would wait and then send the key `failing` too.
     let (passed, output) = dry_run(&["--all"]);
     assert!(passed && output.contains("resend      2 events of 2 keys"), "{output}");
     assert!(output.contains("may omit    1 event whose key has parked events"), "{output}");
@@ -290,11 +299,13 @@ fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
     assert!(passed, "{output}");
 }
 
-/// A polled row without a creation time has no stable timestamp, but its `webhook-id` must be the same after a restart.
+/// A polled row without a creation time has no stable timestamp, but its `webhook-id` must be the
+/// same after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     let (server, outbox) = set_up_webhook(json!({})).await;
-    // The first route uses CloudEvents' binary mode, in which the request's content type describes the payload itself.
+    // The first route uses CloudEvents' binary mode, in which the request's content type describes
+    // the payload itself.
     let routes = json!([
         {"match": {"aggregate_type": "binary"}, "cloudevents": {"source": "/"}},
         {"cloudevents": {"source": "/", "mode": "structured"}},
@@ -310,7 +321,8 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text, ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     Relay::init(&settings, &outbox.database.admin_url());
 
-    // Record each request's `webhook-id`, and leave it unanswered, so that the next relay sends the event again.
+    // Record each request's `webhook-id`, and leave it unanswered, so that the next relay sends the
+    // event again.
     let (sender, mut ids) = tokio::sync::mpsc::channel(8);
     server.respond_with(move |request| {
         let webhook_id = request.headers["webhook-id"].clone();
@@ -341,7 +353,8 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
-    // The certificate of the relay's own HTTP endpoint has expired, and the receiver presents a CA certificate as its own.
+    // The certificate of the relay's own HTTP endpoint has expired, and the receiver presents a CA
+    // certificate as its own.
     let endpoint = Certificates::new("own", "127.0.0.1");
     let receiver = Certificates::new("hook", "127.0.0.1");
     endpoint.reissue_server_certificate("127.0.0.1", |params| {

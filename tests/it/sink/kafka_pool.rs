@@ -1,13 +1,15 @@
-//! Tests that resizing the pool of Kafka producers neither loses nor reorders events. The tests in `relay::checked` also
-//! resize it during leader changes and while partitions are added.
+//! Tests that resizing the pool of Kafka producers neither loses nor reorders events. The tests in
+//! `relay::checked` also resize it during leader changes and while partitions are added.
 //!
-//! With *forced resizes*, the pool changes its size every second, to 2, 4, 8 and 1 producers in turn. Each event has a
-//! number. `wait_settled_with_parked` waits until everything is confirmed, and exactly the given events are parked.
-//! `Topics::create` takes a name, the partition count, the replication factor and the topic's settings.
+//! With *forced resizes*, the pool changes its size every second, to 2, 4, 8 and 1 producers in
+//! turn. Each event has a number. `wait_settled_with_parked` waits until everything is confirmed,
+//! and exactly the given events are parked. `Topics::create` takes a name, the partition count, the
+//! replication factor and the topic's settings.
 //!
-//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a range of event numbers,
-//! spread over 20 keys. `assert_complete_and_ordered(numbers, count)` checks that the events `0..count` have arrived in order
-//! per key. The relay logs each resize as JSON, with the new size in the field `to`.
+//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a
+//! range of event numbers, spread over 20 keys. `assert_complete_and_ordered(numbers, count)`
+//! checks that the events `0..count` have arrived in order per key. The relay logs each resize as
+//! JSON, with the new size in the field `to`.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use crate::support::{
     kafka_brokers, wait_until,
 };
 
-/// Starts a proxy that adds latency to the shared broker. Returns it with the bootstrap address to use.
+/// Starts a proxy that adds latency to the shared broker. Returns it with the bootstrap address to
+/// use.
 async fn distant_broker() -> (Proxy, String) {
     let broker_port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
     let proxy = Proxy::start_for_broker(broker_port).await;
@@ -41,8 +44,8 @@ fn delivered_numbers(topics: &Topics) -> Vec<u32> {
         .collect()
 }
 
-/// Inserts batches of events until `is_done` returns true. `written` counts the events, and so is the next event's number.
-/// `what` describes the condition for the timeout message.
+/// Inserts batches of events until `is_done` returns true. `written` counts the events, and so is
+/// the next event's number. `what` describes the condition for the timeout message.
 async fn write_until(
     outbox: &SinkOutbox,
     written: &mut u32,
@@ -100,7 +103,8 @@ async fn merged_requests_need_only_one_producer_for_a_distant_broker() {
     let (merging_outbox, merging) = start_relay(true).await;
     let (unmerged_outbox, unmerged) = start_relay(false).await;
 
-    // Both relays get the same traffic. The one that does not merge shows that it has lasted long enough for a pool to grow.
+    // Both relays get the same traffic. The one that does not merge shows that it has lasted long
+    // enough for a pool to grow.
     let mut written = 0;
     wait_until("the pool without merged requests has grown", async || {
         for outbox in [&merging_outbox, &unmerged_outbox] {
@@ -120,9 +124,11 @@ async fn merged_requests_need_only_one_producer_for_a_distant_broker() {
 async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
     let topics = Topics::new(&kafka_brokers(), "first");
     let (_proxy, brokers) = distant_broker().await;
-    // A compacted topic rejects a record with a null key, which the relay cannot know before it sends one.
+    // A compacted topic rejects a record with a null key, which the relay cannot know before it
+    // sends one.
     topics.create("order", 1, 1, &[("cleanup.policy", "compact")]).await;
-    // Each event is a batch of its own, so that the broker could reject the first one and still accept the later ones.
+    // Each event is a batch of its own, so that the broker could reject the first one and still
+    // accept the later ones.
     let sink = json!({"kafka": {"brokers": brokers, "properties": {"batch.num.messages": 1}}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     outbox.database.sql().run("ALTER TABLE outbox ADD record_key text DEFAULT 'k'").await;
@@ -131,14 +137,15 @@ async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
         Relay::streaming(&outbox.settings.clone().with("routes", route).with_forced_resizes())
             .await;
 
-    // A partition has only one event in flight until its first acknowledgement. Deliver an event to lift that limit, and then
-    // wait for a resize, which creates new producers.
+    // A partition has only one event in flight until its first acknowledgement. Deliver an event to
+    // lift that limit, and then wait for a resize, which creates new producers.
     outbox.insert_many(0..1).await;
     outbox.wait_settled_with_parked([]).await;
     let before = resize_count(&relay);
     wait_until("a resize", async || (resize_count(&relay) > before).then_some(())).await;
 
-    // The four events share an ordering key. Event 1 has a null record key, so all four must be parked.
+    // The four events share an ordering key. Event 1 has a null record key, so all four must be
+    // parked.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, record_key)
                   SELECT 'order', 0, 'happened', jsonb_build_object('n', n), nullif(n, 1) FROM generate_series(1, 4) n";
     outbox.database.sql().run(insert).await;
@@ -170,7 +177,8 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     let settings = outbox.settings.clone().with_forced_resizes();
     let mut relay = Relay::streaming(&settings).await;
 
-    // Write through two token refreshes, and then until the pool has resized again and has had all four sizes.
+    // Write through two token refreshes, and then until the pool has resized again and has had all
+    // four sizes.
     let mut written = 0;
     let initial_tokens = server.issued_count();
     write_until(&outbox, &mut written, "an expired token", || {
@@ -208,13 +216,15 @@ async fn the_pool_falls_back_to_one_producer_at_a_connection_limit() {
     .await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_forced_resizes()).await;
 
-    // Once there are four producers, cut all connections with `reset`, and let only three be reopened.
+    // Once there are four producers, cut all connections with `reset`, and let only three be
+    // reopened.
     relay.wait_for_log(&["resized the producer pool", "\"to\":4"]).await;
     proxy.limit_connections(3);
     proxy.reset();
     let mut written = 0;
-    // The relay must notice the producer that cannot connect, although the others still get responses from the leader. It then
-    // logs that it is replacing its producers, or that the pool has shrunk to one.
+    // The relay must notice the producer that cannot connect, although the others still get
+    // responses from the leader. It then logs that it is replacing its producers, or that the
+    // pool has shrunk to one.
     write_until(&outbox, &mut written, "one producer", || {
         ["replacing", "\"to\":1"].iter().any(|it| relay.log().contains(it))
     })

@@ -1,16 +1,18 @@
-//! Tests the Kafka sink against real brokers. This file covers oversized events and topic creation, and has the
-//! helpers that the submodules share.
+//! Tests the Kafka sink against real brokers. This file covers oversized events and topic creation,
+//! and has the helpers that the submodules share.
 //!
-//! A `SinkDriver` takes the relay's place. It numbers events from 0, sends them in lane order, and sends them again
-//! after a reset, with which the sink returns all events in flight. By default it parks a rejected event, and the later
-//! events of its key, until the test retries or skips it.
+//! A `SinkDriver` takes the relay's place. It numbers events from 0, sends them in lane order, and
+//! sends them again after a reset, with which the sink returns all events in flight. By default it
+//! parks a rejected event, and the later events of its key, until the test retries or skips it.
 //!
-//! The `setup::start` functions take the topics to check at startup. `event` takes a topic, a key and a value, and
-//! `Broker::read` returns the partition and value of each record. A *probe* starts the sink as `pgoutbox check` does.
+//! The `setup::start` functions take the topics to check at startup. `event` takes a topic, a key
+//! and a value, and `Broker::read` returns the partition and value of each record. A *probe* starts
+//! the sink as `pgoutbox check` does.
 //!
-//! `driver.poison` lists the number and failure of each rejected event, and `blocked_code` returns the error code with which
-//! the sink has reported a topic as blocked. A failure of the class `Fixable` needs an operator. `Broker::shared` creates
-//! topics automatically, whereas `Broker::private` is a single broker that does not.
+//! `driver.poison` lists the number and failure of each rejected event, and `blocked_code` returns
+//! the error code with which the sink has reported a topic as blocked. A failure of the class
+//! `Fixable` needs an operator. `Broker::shared` creates topics automatically, whereas
+//! `Broker::private` is a single broker that does not.
 
 mod unavailable_broker;
 mod broker;
@@ -87,7 +89,8 @@ async fn a_topic_is_created_while_its_first_events_are_sent() {
     let mut driver = setup::start(&broker, &[]).await;
     driver.push((0..50).map(|number| event(&topic, "k", number.to_string().into_bytes())));
     driver.run_for(Duration::from_millis(300)).await;
-    // The shared broker creates topics automatically. It does not matter whether the broker or this call is first.
+    // The shared broker creates topics automatically. It does not matter whether the broker or this
+    // call is first.
     broker.create_named_topic(&topic, /* partitions */ 3, /* config */ &[]).await;
     driver.push((50..100).map(|number| event(&topic, "k", number.to_string().into_bytes())));
     driver.run_until_settled().await;
@@ -105,8 +108,9 @@ async fn random_rejections_lose_and_reorder_nothing() {
     }
 }
 
-/// Sends 200 events of nine keys, of which about one in 40 is oversized. With an odd seed the sink compresses, so it
-/// cannot predict the final size, and the broker rejects those events instead of the sink.
+/// Sends 200 events of nine keys, of which about one in 40 is oversized. With an odd seed the sink
+/// compresses, so it cannot predict the final size, and the broker rejects those events instead of
+/// the sink.
 async fn run_with_random_rejections(seed: u64) {
     let broker = Broker::shared();
     let topic = size_limited_topic(&broker, 3).await;
@@ -158,8 +162,9 @@ fn incompressible_text(length: usize) -> Vec<u8> {
     (0..length).map(|_| b'0' + random().to_le_bytes()[0] % 64).collect()
 }
 
-/// Takes (key, value) records whose values begin with `<number>|`, and returns each key's numbers in the order of their
-/// first occurrence. Duplicates are ignored, because delivery is at least once.
+/// Takes (key, value) records whose values begin with `<number>|`, and returns each key's numbers
+/// in the order of their first occurrence. Duplicates are ignored, because delivery is at least
+/// once.
 fn deduplicated_numbers_by_key(records: Vec<(String, Vec<u8>)>) -> BTreeMap<String, Vec<u64>> {
     let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (key, value) in records {
@@ -192,8 +197,9 @@ async fn a_topic_that_is_missing_at_a_probe_or_deleted_while_in_use_is_reported(
     );
 }
 
-/// Deletes a topic that is in use, and checks that the sink reports it as blocked and later resumes. The sink must do
-/// so even if it recreates the topic itself, because the new topic needs a fresh producer.
+/// Deletes a topic that is in use, and checks that the sink reports it as blocked and later
+/// resumes. The sink must do so even if it recreates the topic itself, because the new topic needs
+/// a fresh producer.
 async fn assert_recovers_from_topic_deletion(broker: &Broker, config: KafkaConfig) {
     let topic = broker.create_topic(/* partitions */ 1, /* config */ &[]).await;
     let mut driver = setup::start_with_config(&config, &[&topic]).await.expect("the sink starts");

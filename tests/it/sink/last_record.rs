@@ -1,16 +1,18 @@
-//! Tests that the last record of each key is its newest event, even after redeliveries. The receiver is a webhook that
-//! does not deduplicate. It answers 204 to accept an event, 422 to reject it permanently, and 503 when it is unavailable.
+//! Tests that the last record of each key is its newest event, even after redeliveries. The
+//! receiver is a webhook that does not deduplicate. It answers 204 to accept an event, 422 to
+//! reject it permanently, and 503 when it is unavailable.
 //!
-//! Events are identified by the number in their payload, and most belong to the key `a`. A *history* lists the accepted events
-//! of that key, including duplicates. A test that names a sabotage runs both without and with it, and expects one history for
-//! each run.
+//! Events are identified by the number in their payload, and most belong to the key `a`. A
+//! *history* lists the accepted events of that key, including duplicates. A test that names a
+//! sabotage runs both without and with it, and expects one history for each run.
 //!
-//! The outbox's column `seq` numbers its rows from 1. `database.insert` takes an aggregate type, a key and an event number, and
-//! `insert_many` spreads a range of events over 20 other keys. `wait_settled_with_parked` waits until everything is confirmed,
-//! and exactly the given events are parked. The status `HANG` leaves a request unanswered.
+//! The outbox's column `seq` numbers its rows from 1. `database.insert` takes an aggregate type, a
+//! key and an event number, and `insert_many` spreads a range of events over 20 other keys.
+//! `wait_settled_with_parked` waits until everything is confirmed, and exactly the given events are
+//! parked. The status `HANG` leaves a request unanswered.
 //!
-//! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`, and across an upgrade of pgoutbox
-//! or a `rollback` to an earlier release.
+//! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`,
+//! and across an upgrade of pgoutbox or a `rollback` to an earlier release.
 
 mod backfill;
 mod resend;
@@ -42,20 +44,22 @@ struct Fixture {
     server: WebhookServer,
     /// The database with the outbox table, and the settings of a relay from it to the webhook.
     outbox: SinkOutbox,
-    /// The numbers of the events that the webhook has accepted, in order. Dead letters are not included.
+    /// The numbers of the events that the webhook has accepted, in order. Dead letters are not
+    /// included.
     accepted: Arc<Mutex<Vec<u32>>>,
     _postgres: Option<PrivatePostgres>,
 }
 
 impl Fixture {
-    /// Creates an outbox, alters it with `ddl` and runs `init`. The source `mode` is `wal`, or `table` for polling.
+    /// Creates an outbox, alters it with `ddl` and runs `init`. The source `mode` is `wal`, or
+    /// `table` for polling.
     async fn new(mode: &str, ddl: &str) -> Self {
         let database = Database::create(Server::Newest, "sink").await;
         Self::in_database(database, mode, ddl, /* sabotage */ None).await
     }
 
-    /// Creates the fixture for a test that holds a lock for long. On the shared server, its transaction would delay the
-    /// slots of other tests.
+    /// Creates the fixture for a test that holds a lock for long. On the shared server, its
+    /// transaction would delay the slots of other tests.
     async fn on_private_server(mode: &str, ddl: &str, sabotage: Option<&'static str>) -> Self {
         let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
         let database = Database::create_on(&postgres.cluster(), "sink").await;
@@ -74,7 +78,8 @@ impl Fixture {
         let route = json!({"path": "/events"});
         let mut outbox = SinkOutbox::create_in(database, webhook_sink(&server), route).await;
 
-        // Undo the outbox's own `init`, which must run again after the table and the mode have changed.
+        // Undo the outbox's own `init`, which must run again after the table and the mode have
+        // changed.
         Relay::run_command_line(
             &outbox.settings,
             &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
@@ -101,7 +106,8 @@ impl Fixture {
         Relay::start(&self.outbox.settings)
     }
 
-    /// Makes the webhook answer each event with the HTTP status for its number, and accept all dead letters.
+    /// Makes the webhook answer each event with the HTTP status for its number, and accept all dead
+    /// letters.
     fn respond_by_event_number(&self, status: fn(u32) -> u16) {
         self.respond_with_dead_letter_status(status, 204);
     }
@@ -147,7 +153,8 @@ impl Fixture {
         }
     }
 
-    /// Writes a sentinel event, and returns the events of the key `a` that the webhook accepted before it.
+    /// Writes a sentinel event, and returns the events of the key `a` that the webhook accepted
+    /// before it.
     async fn delivery_history(&self) -> Vec<u32> {
         self.insert_events([SENTINEL_EVENT]).await;
         self.wait_for_delivery(SENTINEL_EVENT).await;
@@ -161,9 +168,11 @@ impl Fixture {
     }
 }
 
-/// Runs a scenario concurrently with a correct relay and a sabotaged one, and returns the results in that order.
+/// Runs a scenario concurrently with a correct relay and a sabotaged one, and returns the results
+/// in that order.
 ///
-/// Both fixtures are ready before either run begins, because their commands would block the task that both runs share.
+/// Both fixtures are ready before either run begins, because their commands would block the task
+/// that both runs share.
 async fn run_without_and_with_sabotage<T>(
     sabotage: &'static str,
     mode: &str,
@@ -193,8 +202,9 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
         fixture.delivery_history().await
     };
 
-    // A correct relay leaves both rows of the key unmarked, so the restart repeats both. The sabotage `mark_past_lock` marks row 2
-    // while row 1 is locked, so the restart repeats only event 1.
+    // A correct relay leaves both rows of the key unmarked, so the restart repeats both. The
+    // sabotage `mark_past_lock` marks row 2 while row 1 is locked, so the restart repeats only
+    // event 1.
     assert_eq!(
         run_without_and_with_sabotage("mark_past_lock", "table", ADD_STATUS_COLUMN, run).await,
         (vec![1, 2, 1, 2], vec![1, 2, 1])
@@ -212,9 +222,10 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
     .await;
     fixture.set_config("routes.0.path", json!("/${path}"));
 
-    // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. The relay normally leaves a key's rows unmarked
-    // while an earlier one is locked, but does so for at most 1,000 rows.
-    // These 1,001 exceed that limit, so the relay marks all but the locked row and the newest row of each destination.
+    // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. The relay normally
+    // leaves a key's rows unmarked while an earlier one is locked, but does so for at most
+    // 1,000 rows. These 1,001 exceed that limit, so the relay marks all but the locked row and
+    // the newest row of each destination.
     fixture.insert_events(1..=3).await;
     let locker = fixture.outbox.database.connect().await;
     locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, path)
@@ -255,8 +266,8 @@ async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
     let locker = fixture.outbox.database.connect().await;
     locker.run(LOCK_FIRST_ROW).await;
     let mut relay = fixture.start_relay();
-    // Wait until the stored state lists the locked row as processed but not yet marked. Despite its name, the column `resend`
-    // holds that state.
+    // Wait until the stored state lists the locked row as processed but not yet marked. Despite its
+    // name, the column `resend` holds that state.
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend::text LIKE '%unmarked%'").await;
     relay.terminate().await;
 
@@ -285,8 +296,9 @@ async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_table_resumes_its_read_at_the_cursor() {
     let run = async |mut fixture: Fixture| {
-        // The events of the other keys fill the small window, so the poller stops in the middle of the table. Its *cursor* records
-        // how far it has read. The sabotage forgets the cursor when the table is suspended, and so repeats event 1.
+        // The events of the other keys fill the small window, so the poller stops in the middle of
+        // the table. Its *cursor* records how far it has read. The sabotage forgets the
+        // cursor when the table is suspended, and so repeats event 1.
         fixture.set_config("source.postgres.window", json!({"events": 4}));
         fixture.respond_by_event_number(|n| if n < FIRST_OTHER_KEY_EVENT { 204 } else { 503 });
         fixture.insert_events([1]).await;
@@ -307,8 +319,9 @@ async fn a_locked_table_resumes_its_read_at_the_cursor() {
     );
 }
 
-/// After a crash, the poller compares its parked events with the rows that it will read again. A table lock makes that
-/// comparison fail. If the relay continued regardless, the parked event 2 would arrive before the repeat of event 1.
+/// After a crash, the poller compares its parked events with the rows that it will read again. A
+/// table lock makes that comparison fail. If the relay continued regardless, the parked event 2
+/// would arrive before the repeat of event 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_wait_until_their_table_can_be_compared() {
     let run = async |fixture: Fixture| {
@@ -335,8 +348,8 @@ async fn parked_events_wait_until_their_table_can_be_compared() {
         fixture.respond_by_event_number(|_| 204);
         fixture.delivery_history().await
     };
-    // The sabotage reads the table although the comparison has failed. The repeat of event 1 then queues behind the parked event 2,
-    // which is sent a second time when its row is read.
+    // The sabotage reads the table although the comparison has failed. The repeat of event 1 then
+    // queues behind the parked event 2, which is sent a second time when its row is read.
     assert_eq!(
         run_without_and_with_sabotage("ignore_failed_comparison", "table", ADD_XID_COLUMN, run)
             .await,
@@ -357,8 +370,9 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
     let mut relay = fixture.start_relay();
     fixture.wait_for_delivery(1).await;
 
-    // A polling relay owns the outbox through a *lease*, which it must renew before the time in `held_until`. Cut it off from
-    // PostgreSQL. Once the lease has expired, at most one request in flight may still arrive.
+    // A polling relay owns the outbox through a *lease*, which it must renew before the time in
+    // `held_until`. Cut it off from PostgreSQL. Once the lease has expired, at most one request
+    // in flight may still arrive.
     proxy.freeze();
     fixture
         .wait_for_row(
@@ -390,7 +404,8 @@ async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot()
     let relay = fixture.start_relay();
     fixture.wait_for_delivery(1).await;
 
-    // Cut the relay off from PostgreSQL. Once the slot is free, at most one request in flight may still arrive.
+    // Cut the relay off from PostgreSQL. Once the slot is free, at most one request in flight may
+    // still arrive.
     proxy.freeze();
     fixture
         .wait_for_row(
@@ -466,8 +481,9 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
     );
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
 
-    // The webhook rejects 121 events, and is unavailable for their dead letters. The lock keeps the relay from parking those, so
-    // they fill the window of 50 until the relay logs an outage. Event 1, which follows them, must still arrive afterwards.
+    // The webhook rejects 121 events, and is unavailable for their dead letters. The lock keeps the
+    // relay from parking those, so they fill the window of 50 until the relay logs an outage.
+    // Event 1, which follows them, must still arrive afterwards.
     let locker = fixture.outbox.database.connect().await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
     fixture.outbox.insert_many(FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 120).await;
@@ -481,15 +497,16 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
 #[tokio::test(flavor = "multi_thread")]
 async fn recover_warns_before_it_repeats_events_to_a_webhook() {
     let fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
-    // The warning is recognized by its mention of the header `webhook-id`, by which a receiver may deduplicate events.
+    // The warning is recognized by its mention of the header `webhook-id`, by which a receiver may
+    // deduplicate events.
     let warns = |command| {
         Relay::run_command_line(&fixture.outbox.settings, command).contains("`webhook-id`")
     };
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
 
-    // Rewriting the state rows in a new transaction imitates a restore from a dump. The stored progress is then no longer trusted, so
-    // `recover` repeats events even without `--all`.
+    // Rewriting the state rows in a new transaction imitates a restore from a dump. The stored
+    // progress is then no longer trusted, so `recover` repeats events even without `--all`.
     let restore = "CREATE TEMP TABLE dump AS TABLE pgoutbox.relay; TRUNCATE pgoutbox.relay; INSERT INTO pgoutbox.relay TABLE dump";
     fixture.outbox.database.sql().run(restore).await;
     assert!(warns("pgoutbox recover --dry-run"));

@@ -1,8 +1,10 @@
-//! Tests one relay with two sinks: `events` sends orders to Kafka, and `tasks` sends payments to RabbitMQ. An event
-//! that RabbitMQ returns or rejects must not hold up other keys or the other sink.
+//! Tests one relay with two sinks: `events` sends orders to Kafka, and `tasks` sends payments to
+//! RabbitMQ. An event that RabbitMQ returns or rejects must not hold up other keys or the other
+//! sink.
 //!
-//! `insert` takes an aggregate type, an aggregate ID and the event's number, and gives the event the type `happened`.
-//! `bind` takes an exchange, a queue and a routing key. In the status, `sinks[0]` is `events` and `sinks[1]` is `tasks`.
+//! `insert` takes an aggregate type, an aggregate ID and the event's number, and gives the event
+//! the type `happened`. `bind` takes an exchange, a queue and a routing key. In the status,
+//! `sinks[0]` is `events` and `sinks[1]` is `tasks`.
 
 use serde_json::{Value, json};
 
@@ -28,7 +30,8 @@ async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: 
     let end = fixture.database.wal_end().await;
     fixture.database.wait_confirmed(end).await;
 
-    // The orders have the even numbers, from 0, and the payments the odd ones, from 1. Each sink therefore gets 25 events.
+    // The orders have the even numbers, from 0, and the payments the odd ones, from 1. Each sink
+    // therefore gets 25 events.
     let expected = |from| (from..50).step_by(2).map(|n| format!("{{\"n\": {n}}}"));
     let mut kafka = Reader::new(&fixture.topics);
     let orders: Vec<_> = kafka.read_to_end().iter().map(|it| it.text().to_owned()).collect();
@@ -89,12 +92,13 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     fixture.database.wait_confirmed(end).await;
     let read = reader.read_to_end().await;
     assert_eq!(deduplicated_bodies(read), [r#"{"n": 2}"#, r#"{"n": 0}"#, r#"{"n": 1}"#]);
-    // This metric counts the relay's own retries, here those of event 0. It must exist, and be at least 1.
+    // This metric counts the relay's own retries, here those of event 0. It must exist, and be at
+    // least 1.
     assert!(relay.metric("pgoutbox_events_resent_total", &[r#"sink="tasks""#]).await >= Some(1.0));
 }
 
-/// A nack does not say that a queue is full, so the relay just retries. After ten failed attempts, its status reports the
-/// destination as blocked.
+/// A nack does not say that a queue is full, so the relay just retries. After ten failed attempts,
+/// its status reports the destination as blocked.
 async fn a_full_queue_is_reported_as_blocked_and_resumes_when_drained(version: RabbitVersion) {
     let fixture = Fixture::new(version, "full").await;
     let limits = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
@@ -147,8 +151,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a topic for orders, a direct exchange and the unbound queue `payments`. A payment's event type is its
-    /// routing key. The relay is configured to halt instead of parking.
+    /// Creates a topic for orders, a direct exchange and the unbound queue `payments`. A payment's
+    /// event type is its routing key. The relay is configured to halt instead of parking.
     async fn new(version: RabbitVersion, name_hint: &str) -> Self {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
@@ -172,7 +176,8 @@ impl Fixture {
             .with("routes", Value::from(vec![payments, orders]))
             .halting();
         Relay::init(&settings, &database.admin_url());
-        // The *witness* is a second slot, from which `commit_end_lsns` reads the end LSN of each transaction, in commit order.
+        // The *witness* is a second slot, from which `commit_end_lsns` reads the end LSN of each
+        // transaction, in commit order.
         database.create_witness_slot().await;
         Self { settings, database, topics, rabbit }
     }

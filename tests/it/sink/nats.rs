@@ -1,14 +1,18 @@
-//! Tests the NATS JetStream sink by running the relay against private NATS servers. Events carry a number in their payload.
+//! Tests the NATS JetStream sink by running the relay against private NATS servers. Events carry a
+//! number in their payload.
 //!
-//! `SinkOutbox::create` takes the settings of the sink `out` and of its route, and initializes an empty outbox.
-//! `wait_settled_with_parked` waits until everything is confirmed, and exactly the events with the given numbers are parked.
+//! `SinkOutbox::create` takes the settings of the sink `out` and of its route, and initializes an
+//! empty outbox. `wait_settled_with_parked` waits until everything is confirmed, and exactly the
+//! events with the given numbers are parked.
 //!
-//! `NatsServer::start` takes extra lines for the server's configuration file. `streams.create` takes a stream's name and
-//! settings, and a stream without `subjects` stores the subject of its own name. The default route sends to subjects below
-//! `outbox.`, and the sink's `create_stream` creates the stream `OUTBOX`.
+//! `NatsServer::start` takes extra lines for the server's configuration file. `streams.create`
+//! takes a stream's name and settings, and a stream without `subjects` stores the subject of its
+//! own name. The default route sends to subjects below `outbox.`, and the sink's `create_stream`
+//! creates the stream `OUTBOX`.
 //!
-//! `database.insert` takes an aggregate type, a key and an event number, and `insert_many` a range of numbers. `run_pgoutbox`
-//! returns whether a command succeeded, and its output. `Certificates::new` takes a CA name and a host.
+//! `database.insert` takes an aggregate type, a key and an event number, and `insert_many` a range
+//! of numbers. `run_pgoutbox` returns whether a command succeeded, and its output.
+//! `Certificates::new` takes a CA name and a host.
 
 use serde_json::json;
 
@@ -37,7 +41,8 @@ async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
     })
     .await;
 
-    // Move the leader, whose name is `n<port>`, to the front. The relay connects to it, and so also loses its connection.
+    // Move the leader, whose name is `n<port>`, to the front. The relay connects to it, and so also
+    // loses its connection.
     nodes.sort_by_key(|node| format!("n{}", node.port) != leader);
     let servers = nodes.each_ref().map(NatsServer::url);
     let outbox = SinkOutbox::create(json!({"nats": {"servers": servers}}), json!({})).await;
@@ -73,8 +78,8 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
         assert!(output.contains("`OUTBOX` for `a.>` does not exist yet"), "{output}");
     }
 
-    // Events 0 to 6 have an unsafe or denied subject. Event 7 has a reserved header, 8 is padded beyond `max_payload`,
-    // and no stream has the subject of 9. Only event 10 can be delivered.
+    // Events 0 to 6 have an unsafe or denied subject. Event 7 has a reserved header, 8 is padded
+    // beyond `max_payload`, and no stream has the subject of 9. Only event 10 can be delivered.
     let _relay = Relay::streaming(&outbox.settings).await;
     for (n, subject) in
         (0..).zip(["a.*", "a.>", "a.b c", "a..b", "$JS.API.INFO", "_INBOX.a", "a.denied"])
@@ -100,14 +105,16 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     }
 
     let streams = server.streams().await;
-    // The one message is event 10. Its CloudEvents subject is its aggregate ID `a.é`, which is percent-encoded in a header.
+    // The one message is event 10. Its CloudEvents subject is its aggregate ID `a.é`, which is
+    // percent-encoded in a header.
     let [message] = &*streams.read("OUTBOX", FROM_START).await else { panic!("one message") };
     assert_eq!(
         ["ce-subject", "ce-datacontenttype"].map(|it| &message.headers[it]),
         ["a.%C3%A9", "application/json"]
     );
 
-    // A stream for the subject `B` releases event 9. The stream's settings could lose events, and `check` must warn of each risk.
+    // A stream for the subject `B` releases event 9. The stream's settings could lose events, and
+    // `check` must warn of each risk.
     streams.create("B", json!({"storage": "memory", "max_msgs": 10})).await;
     outbox.wait_settled_with_parked(0..9).await;
     let (_, output) = run_pgoutbox(&outbox.settings, "check", &[]);
@@ -150,7 +157,8 @@ async fn logins_work_over_mutual_tls() {
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
 
-    // Each case has the server's `authorization` block, the sink's matching login, and the name of the secret in that login.
+    // Each case has the server's `authorization` block, the sink's matching login, and the name of
+    // the secret in that login.
     for (authorization, mut sink, secret_setting) in [
         (
             json!({"user": "u", "password": "p"}),
@@ -186,7 +194,8 @@ async fn logins_work_over_mutual_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_rejects_a_path_override_if_routes_have_both_subjects_and_paths() {
-    // Nothing listens on port 1. The command must reject `--path` from the routes alone, without reaching either sink.
+    // Nothing listens on port 1. The command must reject `--path` from the routes alone, without
+    // reaching either sink.
     let outbox = SinkOutbox::create(json!({"nats": {"servers": "127.0.0.1:1"}}), json!({})).await;
     outbox.insert_many(0..1).await;
     let settings = outbox.settings.clone().with("sinks.hook.http.url", "http://127.0.0.1:1").with(
@@ -270,7 +279,8 @@ async fn an_account_may_require_a_size_limit_and_its_own_inbox_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn handshake_first_does_not_wait_for_a_greeting() {
     let files = Certificates::new("nats", "127.0.0.1");
-    // nginx sends no NATS greeting, so a certificate error proves that the client began with the TLS handshake.
+    // nginx sends no NATS greeting, so a certificate error proves that the client began with the
+    // TLS handshake.
     let silent = Nginx::start(&format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",
         files.certificate(),
@@ -290,7 +300,8 @@ async fn a_recovery_is_not_discarded_as_a_duplicate() {
     streams.create("S", json!({"subjects": ["outbox.>"]})).await;
     let outbox = SinkOutbox::create(json!({"nats": {"servers": server.url()}}), json!({})).await;
     outbox.insert_many(0..1).await;
-    // Each recovery makes the next relay send the event again, so the stream gains one message per round.
+    // Each recovery makes the next relay send the event again, so the stream gains one message per
+    // round.
     for round in 1..=3 {
         let mut relay = Relay::streaming(&outbox.settings).await;
         wait_until("the event", async || {
@@ -326,7 +337,8 @@ async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
         let mentions =
             |severity| checked.findings(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
         assert!(!mentions("warning"), "{checked:?}");
-        // On a single server, the stream has only one replica, which `check` mentions in a finding of the severity `ok`.
+        // On a single server, the stream has only one replica, which `check` mentions in a finding
+        // of the severity `ok`.
         assert_eq!(mentions("ok"), replicas == 1, "{checked:?}");
         let stream = server.streams().await.api("INFO.OUTBOX", json!({})).await;
         assert_eq!(stream["config"]["num_replicas"], replicas);

@@ -1,7 +1,8 @@
-//! Provides an outbox table and a relay configuration with one sink, for tests that run the whole relay.
+//! Provides an outbox table and a relay configuration with one sink, for tests that run the whole
+//! relay.
 //!
-//! Each event has a number, which is the member `n` of its JSON payload. A `padding` is the number of filler bytes
-//! that are added to the payload.
+//! Each event has a number, which is the member `n` of its JSON payload. A `padding` is the number
+//! of filler bytes that are added to the payload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,7 +28,8 @@ impl SinkOutbox {
         Self::create_in(Database::create(Server::Newest, "sink").await, sink, route).await
     }
 
-    /// Like [`Self::create`], for a sink that reaches an SQS or SNS emulator at `port`, with dummy credentials.
+    /// Like [`Self::create`], for a sink that reaches an SQS or SNS emulator at `port`, with dummy
+    /// credentials.
     pub(super) async fn create_for_emulator(emulator: &Emulator, port: u16) -> Self {
         let database = Database::create(Server::Newest, "sink").await;
         let sink = emulator.sink_through(port);
@@ -47,8 +49,8 @@ impl SinkOutbox {
     ) -> Self {
         database.create_outbox().await;
         database.sql().run("ALTER TABLE outbox ADD headers jsonb, ADD seq bigserial").await;
-        // Replace the default sink, which prints events. `with_short_waits` limits the relay's backoff to 3 s, and makes it park
-        // held events after 1 s.
+        // Replace the default sink, which prints events. `with_short_waits` limits the relay's
+        // backoff to 3 s, and makes it park held events after 1 s.
         let mut settings = Settings::stdout(&database)
             .with("sinks.out", sink)
             .with("routes", json!([route]))
@@ -104,7 +106,8 @@ impl SinkOutbox {
     }
 }
 
-/// Runs a pgoutbox command. Returns whether it succeeded, and its standard output followed by its standard error.
+/// Runs a pgoutbox command. Returns whether it succeeded, and its standard output followed by its
+/// standard error.
 pub(super) fn run_pgoutbox(
     settings: &Settings,
     command: &str,
@@ -118,8 +121,8 @@ pub(super) fn event_number_in(body: &[u8]) -> u32 {
     serde_json::from_slice::<Value>(body).unwrap()["n"].as_u64().unwrap().try_into().unwrap()
 }
 
-/// Asserts that `numbers` has all the events `0..count` of [`SinkOutbox::insert_many`], and that their first deliveries
-/// are in order for each key.
+/// Asserts that `numbers` has all the events `0..count` of [`SinkOutbox::insert_many`], and that
+/// their first deliveries are in order for each key.
 pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
     let mut seen = BTreeSet::new();
     let mut newest_by_key = BTreeMap::new();

@@ -1,12 +1,16 @@
-//! Tests the relay with RabbitMQ queues that are deleted, unbound or full, beside others that are healthy.
+//! Tests the relay with RabbitMQ queues that are deleted, unbound or full, beside others that are
+//! healthy.
 //!
-//! An event's aggregate type is its routing key. The queue `billing` subscribes to `order`, and none subscribes to `view`.
-//! `insert` takes the aggregate type, the aggregate ID and the number that identifies the event.
+//! An event's aggregate type is its routing key. The queue `billing` subscribes to `order`, and
+//! none subscribes to `view`. `insert` takes the aggregate type, the aggregate ID and the number
+//! that identifies the event.
 //!
-//! The RabbitMQ sink is named `tasks`. `bind` takes an exchange, a queue and a routing key. `check` runs `pgoutbox check`,
-//! and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
+//! The RabbitMQ sink is named `tasks`. `bind` takes an exchange, a queue and a routing key. `check`
+//! runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given
+//! severity and texts.
 //!
-//! By default, the relay parks an event that no queue receives. Strings such as `doubt` are only labels in the names of test resources.
+//! By default, the relay parks an event that no queue receives. Strings such as `doubt` are only
+//! labels in the names of test resources.
 
 use serde_json::{Value, json};
 
@@ -23,8 +27,9 @@ on_rabbitmq!(
     a_full_queue_does_not_flood_a_healthy_one_with_duplicates,
 );
 
-/// If a queue that the sink's `create` setting names is deleted, the broker returns its events as unroutable. The relay must
-/// then declare the queue again, and not drop those events, even with `unroutable: drop`.
+/// If a queue that the sink's `create` setting names is deleted, the broker returns its events as
+/// unroutable. The relay must then declare the queue again, and not drop those events, even with
+/// `unroutable: drop`.
 async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
     let fixture = Fixture::new(version, "deleted").await;
     // The relay needs these permissions to declare the queue itself.
@@ -32,7 +37,8 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
     let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
     let mut relay = Relay::streaming(&settings).await;
-    // This event is unroutable, so the log must suggest a command that binds the configured queue to its routing key.
+    // This event is unroutable, so the log must suggest a command that binds the configured queue
+    // to its routing key.
     fixture.database.insert("view", "a", 0).await;
     relay.wait_for_log(&["NO_ROUTE", "--destination=billing --routing-key=view"]).await;
     relay.terminate().await;
@@ -95,13 +101,14 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
 
     relay.terminate().await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    // The new process cannot know whether an attempt of its predecessor reached the broker, so it warns.
+    // The new process cannot know whether an attempt of its predecessor reached the broker, so it
+    // warns.
     let warning = skip("a");
     assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
 }
 
-/// If one of an event's queues is full, RabbitMQ rejects the event but still adds it to the other queues. Each plain retry would
-/// therefore put another copy into `billing`.
+/// If one of an event's queues is full, RabbitMQ rejects the event but still adds it to the other
+/// queues. Each plain retry would therefore put another copy into `billing`.
 async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
     let fixture = Fixture::new(version, "flood").await;
     let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});
@@ -121,8 +128,9 @@ async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: Rabb
     fixture.rabbit.delete_queue("full");
     fixture.wait_settled().await;
     let mut received = fixture.read("billing").await;
-    // If all five rejected attempts and the successful one had reached the healthy queue, it would have at least 600 messages
-    // for the 100 events. The limit allows for a few copies of each event, but is well below that.
+    // If all five rejected attempts and the successful one had reached the healthy queue, it would
+    // have at least 600 messages for the 100 events. The limit allows for a few copies of each
+    // event, but is well below that.
     assert!(received.len() < 350, "{} messages", received.len());
     received.sort_unstable();
     received.dedup();

@@ -1,6 +1,7 @@
-//! Drives a headless Chromium for the tests of the web UI. It speaks the DevTools protocol, whose messages are
-//! NUL-terminated JSON, over two named pipes. Every wait panics if it makes no progress for a long time:
-//! `wait_while_progressing` calls its closure until that returns `Ok`, and counts each change of the `Err` value as progress.
+//! Drives a headless Chromium for the tests of the web UI. It speaks the DevTools protocol, whose
+//! messages are NUL-terminated JSON, over two named pipes. Every wait panics if it makes no
+//! progress for a long time: `wait_while_progressing` calls its closure until that returns `Ok`,
+//! and counts each change of the `Err` value as progress.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -29,7 +30,8 @@ pub(crate) struct Browser {
     requests: File,
     /// The responses and events that the browser has sent.
     messages: Receiver<Value>,
-    /// The DevTools session ID, which directs a command to the page. It is `None` until the page is attached.
+    /// The DevTools session ID, which directs a command to the page. It is `None` until the page
+    /// is attached.
     session: Option<String>,
     last_request_id: u64,
     _process: Process,
@@ -42,7 +44,8 @@ impl Browser {
         let [requests, answers] = ["requests", "answers"].map(|name| dir.path().join(name));
         run(Command::new("mkfifo").args([&requests, &answers]));
 
-        // Chromium expects the pipes as file descriptors 3 and 4. `setpriv` kills it if the test binary dies.
+        // Chromium expects the pipes as file descriptors 3 and 4. `setpriv` kills it if the test
+        // binary dies.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--", "sh", "-c", "exec \"$@\" 3<requests 4>answers"]);
         command.arg("sh").arg(chromium()).current_dir(dir.path());
@@ -84,7 +87,8 @@ impl Browser {
             _dir: dir,
         };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"})).await;
-        // With `flatten`, commands for the page use the same pipe as those for the browser, and carry a `sessionId`.
+        // With `flatten`, commands for the page use the same pipe as those for the browser, and
+        // carry a `sessionId`.
         let attach = json!({"targetId": page["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", attach).await;
         browser.session = Some(session["sessionId"].as_str().unwrap().to_owned());
@@ -130,7 +134,8 @@ impl Browser {
         self.evaluate(&script).await.as_str().map(str::to_owned)
     }
 
-    /// Waits until the element that matches `selector` contains all of `words`, and returns its text.
+    /// Waits until the element that matches `selector` contains all of `words`, and returns its
+    /// text.
     pub(crate) async fn wait_for(&mut self, selector: &str, words: &[&str]) -> String {
         let description = format!("`{selector}` with {words:?}");
         wait_while_progressing(&description, async || {
@@ -140,7 +145,8 @@ impl Browser {
         .await
     }
 
-    /// Waits until the element exists, is visible and is enabled, as a user would have to, and then clicks it.
+    /// Waits until the element exists, is visible and is enabled, as a user would have to, and then
+    /// clicks it.
     pub(crate) async fn click(&mut self, selector: &str) {
         let script = format!(
             "(() => {{

@@ -1,7 +1,8 @@
-//! Creates a certificate authority (CA) for one TLS test, and issues server and client certificates as PEM files.
+//! Creates a certificate authority (CA) for one TLS test, and issues server and client certificates
+//! as PEM files.
 //!
-//! The files and their temporary directory belong to the *server account*, the operating system user that runs the tests'
-//! servers, so that those servers can read the private keys.
+//! The files and their temporary directory belong to the *server account*, the operating system
+//! user that runs the tests' servers, so that those servers can read the private keys.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -47,7 +48,8 @@ impl Certificates {
         this
     }
 
-    /// Replaces the server's certificate with one for `host` whose parameters `change` has modified, such as an expired one.
+    /// Replaces the server's certificate with one for `host` whose parameters `change` has
+    /// modified, such as an expired one.
     pub(crate) fn reissue_server_certificate(
         &self,
         host: &str,
@@ -58,7 +60,8 @@ impl Certificates {
         self.sign("server", params);
     }
 
-    /// Issues a client certificate with the common name `name`. Returns the paths of the certificate and of its key.
+    /// Issues a client certificate with the common name `name`. Returns the paths of the
+    /// certificate and of its key.
     pub(crate) fn issue_client_certificate(&self, name: &str) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -68,7 +71,8 @@ impl Certificates {
         (self.path("client.pem"), self.path("client.key"))
     }
 
-    /// Writes an encrypted copy of the key from [`Self::issue_client_certificate`], and returns its path.
+    /// Writes an encrypted copy of the key from [`Self::issue_client_certificate`], and returns its
+    /// path.
     pub(crate) fn encrypted_client_key(&self, password: &str) -> PathBuf {
         let key = PKey::private_key_from_pem(&fs::read(self.path("client.key")).unwrap()).unwrap();
         let cipher = Cipher::aes_256_cbc();
@@ -87,14 +91,16 @@ impl Certificates {
         self.path("server.pem")
     }
 
-    /// Writes the server's key and certificate to one file, as a Java PEM keystore needs them, and returns its path.
+    /// Writes the server's key and certificate to one file, as a Java PEM keystore needs them, and
+    /// returns its path.
     pub(crate) fn pem_keystore(&self) -> PathBuf {
         let text = |path: PathBuf| fs::read_to_string(path).unwrap();
         self.write("both.key", &(text(self.key()) + &text(self.certificate())));
         self.path("both.key")
     }
 
-    /// Returns the path of the server's key, which only root and the account that runs the servers may read.
+    /// Returns the path of the server's key, which only root and the account that runs the servers
+    /// may read.
     pub(crate) fn key(&self) -> PathBuf {
         self.path("server.key")
     }

@@ -1,5 +1,5 @@
-//! Connects tests to a PostgreSQL server as its administrator, and runs SQL there. Methods panic on an error, unless their
-//! name starts with `try_`.
+//! Connects tests to a PostgreSQL server as its administrator, and runs SQL there. Methods panic on
+//! an error, unless their name starts with `try_`.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -55,7 +55,8 @@ impl Cluster {
         format!("postgres://{role}:{password}@{host}:{port}/{database}")
     }
 
-    /// Stores the administrator's unchanged password as a [`cheap_scram_verifier`], once per shared server.
+    /// Stores the administrator's unchanged password as a [`cheap_scram_verifier`], once per shared
+    /// server.
     pub(super) async fn make_admin_logins_cheap(&self) {
         static CHANGED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
         let is_first_call = CHANGED_PORTS.lock().unwrap().insert(self.port);
@@ -100,7 +101,8 @@ impl Sql {
         }
     }
 
-    /// Changes a server setting and requests a reload. The server applies it asynchronously, shortly afterwards.
+    /// Changes a server setting and requests a reload. The server applies it asynchronously,
+    /// shortly afterwards.
     pub(crate) async fn alter_system(&self, setting: &str, value: &str) {
         self.run(&format!("ALTER SYSTEM SET {setting} = '{value}'")).await;
         self.run("SELECT pg_reload_conf()").await;

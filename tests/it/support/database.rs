@@ -1,8 +1,8 @@
-//! Creates a database for one integration test, with a role for the relay and a standard outbox table, and lets the test
-//! observe the relay's slot.
+//! Creates a database for one integration test, with a role for the relay and a standard outbox
+//! table, and lets the test observe the relay's slot.
 //!
-//! The *witness* is an optional second slot that is never advanced. Tests peek into it to learn a transaction's *end LSN*,
-//! the end of its commit record, independently of the relay.
+//! The *witness* is an optional second slot that is never advanced. Tests peek into it to learn a
+//! transaction's *end LSN*, the end of its commit record, independently of the relay.
 
 use std::collections::HashSet;
 use std::thread;
@@ -25,14 +25,14 @@ const CREATE_OUTBOX_SQL: &str = "
       aggregate_type text NOT NULL, aggregate_id text NOT NULL, type text NOT NULL,
       payload jsonb, created_at timestamptz NOT NULL DEFAULT now())";
 
-/// A new database. On a shared server, dropping this value drops the database, its slots and its role. A private server,
-/// which a test starts for itself, is discarded as a whole instead.
+/// A new database. On a shared server, dropping this value drops the database, its slots and its
+/// role. A private server, which a test starts for itself, is discarded as a whole instead.
 #[derive(Debug)]
 pub(crate) struct Database {
     cluster: Cluster,
     is_on_shared_server: bool,
-    /// The name of the database, and of the relay's role, slot and publication. It is unique, because the names of slots
-    /// and roles are global to the server.
+    /// The name of the database, and of the relay's role, slot and publication. It is unique,
+    /// because the names of slots and roles are global to the server.
     name: String,
     sql: Sql,
 }
@@ -81,7 +81,8 @@ impl Database {
         let verifier = cheap_scram_verifier(PASSWORD);
         admin.run(&format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{verifier}'")).await;
 
-        // `file_copy` keeps the copy out of the WAL, which every walsender of the server would have to read.
+        // `file_copy` keeps the copy out of the WAL, which every walsender of the server would have
+        // to read.
         let create =
             format!("CREATE DATABASE {name} TEMPLATE template0 STRATEGY file_copy {options}");
         admin.run(&create).await;
@@ -124,14 +125,16 @@ impl Database {
         self.cluster.connect(&self.name).await
     }
 
-    /// Replaces the default connection, for example after a restart. It waits until the server accepts connections.
+    /// Replaces the default connection, for example after a restart. It waits until the server
+    /// accepts connections.
     pub(crate) async fn reconnect(&mut self) {
         let cluster = &self.cluster;
         let name = &self.name;
         self.sql = wait_until("a connection", async || cluster.try_connect(name).await.ok()).await;
     }
 
-    /// Closes the default connection, for which a smart shutdown would wait. [`Database::reconnect`] opens a new one.
+    /// Closes the default connection, for which a smart shutdown would wait.
+    /// [`Database::reconnect`] opens a new one.
     pub(crate) async fn disconnect(&self) {
         self.sql.terminate().await;
     }
@@ -145,7 +148,8 @@ impl Database {
         self.sql.run(&publication).await;
     }
 
-    /// Commits event number `n`. Its payload is `{"n": N}`, which is exactly how PostgreSQL prints that `jsonb` value.
+    /// Commits event number `n`. Its payload is `{"n": N}`, which is exactly how PostgreSQL prints
+    /// that `jsonb` value.
     pub(crate) async fn insert(&self, aggregate_type: &str, aggregate_id: &str, n: u32) {
         self.sql
             .run(&format!(
@@ -163,8 +167,9 @@ impl Database {
 
     /// Returns the slot's `confirmed_flush_lsn`, or `None` while there is no slot.
     ///
-    /// The relay may confirm a tagged position, one byte before the real one. This adds that byte back, so that tests can compare
-    /// the result with the end of a commit. WAL records are aligned to 8 bytes, so such a position has the remainder 7.
+    /// The relay may confirm a tagged position, one byte before the real one. This adds that byte
+    /// back, so that tests can compare the result with the end of a commit. WAL records are
+    /// aligned to 8 bytes, so such a position has the remainder 7.
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
@@ -174,7 +179,8 @@ impl Database {
         self.sql.value(&query).await.map(|lsn| lsn.parse().unwrap())
     }
 
-    /// Waits until the slot's confirmed position (`CONF` in the timeout message) has reached `at_least`.
+    /// Waits until the slot's confirmed position (`CONF` in the timeout message) has reached
+    /// `at_least`.
     pub(crate) async fn wait_confirmed(&self, at_least: Lsn) {
         wait_while_progressing(&format!("CONF to reach {at_least}"), async || {
             match self.confirmed().await {
@@ -196,7 +202,8 @@ impl Database {
         self.sql.lsn("SELECT pg_current_wal_lsn()").await
     }
 
-    /// Returns the walsender that streams the slot, if any. One that is still creating the slot does not count.
+    /// Returns the walsender that streams the slot, if any. One that is still creating the slot
+    /// does not count.
     pub(crate) async fn walsender(&self) -> Option<Walsender> {
         let query = format!(
             "SELECT r.pid, r.sent_lsn, r.reply_time FROM pg_stat_replication r
@@ -206,13 +213,15 @@ impl Database {
         );
         let row = self.sql.rows(&query).await.into_iter().next()?;
         let [pid, sent, reply_time] = row.try_into().unwrap();
-        // `sent_lsn` is NULL until something has been sent, which can take a while on an idle server.
+        // `sent_lsn` is NULL until something has been sent, which can take a while on an idle
+        // server.
         let sent = sent.map_or(Lsn::ZERO, |sent| sent.parse().unwrap());
         Some(Walsender { pid: pid?.parse().unwrap(), sent, reply_time })
     }
 
-    /// Repeatedly calls `check` with the walsender's current state, until the relay has sent `count` further status
-    /// updates. Tests use this instead of a sleep to show that a condition keeps holding.
+    /// Repeatedly calls `check` with the walsender's current state, until the relay has sent
+    /// `count` further status updates. Tests use this instead of a sleep to show that a
+    /// condition keeps holding.
     pub(crate) async fn check_during_status_updates(
         &self,
         count: usize,
@@ -223,7 +232,8 @@ impl Database {
             let walsender = self.walsender().await.expect("a connection of the slot");
             reply_times.insert(walsender.reply_time.clone());
             check(walsender).await;
-            // Each status update has its own reply time. The first one in the set is from before this call, and does not count.
+            // Each status update has its own reply time. The first one in the set is from before
+            // this call, and does not count.
             (reply_times.len() > count).then_some(())
         })
         .await;
@@ -238,8 +248,8 @@ impl Database {
         self.sql.value(&query).await;
     }
 
-    /// Returns the end LSN of every transaction that has changed a published table since the witness was created, in
-    /// commit order.
+    /// Returns the end LSN of every transaction that has changed a published table since the
+    /// witness was created, in commit order.
     pub(crate) async fn commit_end_lsns(&self) -> Vec<Lsn> {
         let messages = self.witness_messages_sql();
         // The first byte of a pgoutput message is its type, and `C` is Commit.
@@ -248,12 +258,13 @@ impl Database {
         rows.into_iter().map(|row| row[0].as_ref().unwrap().parse().unwrap()).collect()
     }
 
-    /// Returns the ID of each event in the witness slot, with the end LSN of its transaction. The ID must be a UUID in
-    /// the table's first column.
+    /// Returns the ID of each event in the witness slot, with the end LSN of its transaction. The
+    /// ID must be a UUID in the table's first column.
     pub(crate) async fn event_end_lsns(&self) -> Vec<(String, Lsn)> {
         let messages = self.witness_messages_sql();
-        // The query pairs each Insert message with the Commit of its transaction. The UUID's 36 characters start at byte 14,
-        // after `I`, the relation (4 bytes), `N`, the number of columns (2), and the column's `t` and length (4).
+        // The query pairs each Insert message with the Commit of its transaction. The UUID's 36
+        // characters start at byte 14, after `I`, the relation (4 bytes), `N`, the number
+        // of columns (2), and the column's `t` and length (4).
         let query = format!(
             "SELECT convert_from(substr(data, 14, 36), 'UTF8'), commit FROM (
                SELECT data, get_byte(data, 0) AS kind,
@@ -270,7 +281,8 @@ impl Database {
         rows.into_iter().map(event).collect()
     }
 
-    /// Runs statements in one transaction, and returns its end LSN, which it reads from the witness slot.
+    /// Runs statements in one transaction, and returns its end LSN, which it reads from the witness
+    /// slot.
     pub(crate) async fn transaction(&self, statements: &str) -> Lsn {
         let sql = &self.sql;
         sql.run("BEGIN").await;
@@ -285,7 +297,8 @@ impl Database {
         sql.lsn(&end_lsn_query).await
     }
 
-    /// Returns a `FROM` item that yields the pgoutput messages of the witness slot without consuming them.
+    /// Returns a `FROM` item that yields the pgoutput messages of the witness slot without
+    /// consuming them.
     fn witness_messages_sql(&self) -> String {
         let name = &self.name;
         format!(

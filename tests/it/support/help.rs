@@ -1,6 +1,7 @@
 //! Reads the output of `--help`.
 
-/// Returns the subcommands that `help` lists under `Commands:`, or under a group's heading such as `Setup commands:`.
+/// Returns the subcommands that `help` lists under `Commands:`, or under a group's heading such as
+/// `Setup commands:`.
 pub(crate) fn commands_in_help(help: &str) -> Vec<&str> {
     let mut names = Vec::new();
     let mut is_in_commands = false;

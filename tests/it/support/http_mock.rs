@@ -1,5 +1,6 @@
-//! Provides a mock HTTP server on loopback, which stands in for a webhook, a proxy or an AWS service.
-//! It records every request, and answers with the response that the test's function chooses.
+//! Provides a mock HTTP server on loopback, which stands in for a webhook, a proxy or an AWS
+//! service. It records every request, and answers with the response that the test's function
+//! chooses.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +16,8 @@ pub(crate) struct HttpMock {
 }
 
 impl HttpMock {
-    /// Starts the server. `respond` receives each whole request as text, and returns the status code and the body.
+    /// Starts the server. `respond` receives each whole request as text, and returns the status
+    /// code and the body.
     pub(crate) async fn start(respond: fn(&str) -> (u16, String)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -29,8 +31,9 @@ impl HttpMock {
                 recorded.lock().unwrap().push(request);
 
                 let length = body.len();
-                // Clients ignore the reason phrase, so every status gets the arbitrary word `So`. The TTL header lets the mock act as EC2's
-                // instance metadata service, which returns a token's lifetime in seconds.
+                // Clients ignore the reason phrase, so every status gets the arbitrary word `So`.
+                // The TTL header lets the mock act as EC2's instance metadata
+                // service, which returns a token's lifetime in seconds.
                 let head = format!(
                     "HTTP/1.1 {status} So\r\nContent-Length: {length}\r\nConnection: close\r\n\
                      x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n"

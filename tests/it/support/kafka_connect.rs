@@ -1,7 +1,8 @@
-//! Runs a standalone Kafka Connect worker with Debezium. `make parity` compares the relay's messages with Debezium's, and
-//! `make compare` compares their performance.
+//! Runs a standalone Kafka Connect worker with Debezium. `make parity` compares the relay's
+//! messages with Debezium's, and `make compare` compares their performance.
 //!
-//! The worker runs as the *server account*, the operating system user of the tests' servers, which therefore owns its files.
+//! The worker runs as the *server account*, the operating system user of the tests' servers, which
+//! therefore owns its files.
 
 use std::fs;
 use std::path::Path;
@@ -27,14 +28,16 @@ pub(crate) struct KafkaConnect {
 }
 
 impl KafkaConnect {
-    /// Starts a worker. Each of `connectors` is the configuration of one connector, including its `name`.
+    /// Starts a worker. Each of `connectors` is the configuration of one connector, including its
+    /// `name`.
     pub(crate) async fn start(brokers: &str, connectors: &[&Value]) -> Self {
         let jvm_options = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
         let offset_flush_interval_ms = 500;
         Self::start_with(brokers, connectors, &jvm_options, offset_flush_interval_ms).await
     }
 
-    /// Starts a worker like [`Self::start`], with these JVM options and this `offset.flush.interval.ms`.
+    /// Starts a worker like [`Self::start`], with these JVM options and this
+    /// `offset.flush.interval.ms`.
     pub(crate) async fn start_with(
         brokers: &str,
         connectors: &[&Value],
@@ -74,8 +77,8 @@ impl KafkaConnect {
         Self { process: launch(&arguments, dir.path(), port).await, port, arguments, dir }
     }
 
-    /// Waits until the connector's stored offset has reached `last`, the LSN of the last row, and then returns `None`.
-    /// If the connector fails instead, this returns the reason.
+    /// Waits until the connector's stored offset has reached `last`, the LSN of the last row, and
+    /// then returns `None`. If the connector fails instead, this returns the reason.
     pub(crate) async fn wait_until_sent_or_failed(
         &self,
         connector: &str,
@@ -97,7 +100,8 @@ impl KafkaConnect {
             let sent = offsets["offsets"][0]["offset"]["lsn"].as_u64();
             match sent.is_some_and(|sent| Lsn::new(sent) >= last) {
                 true => Ok(None),
-                // The wait continues for as long as the offset or the worker's CPU time keeps changing.
+                // The wait continues for as long as the offset or the worker's CPU time keeps
+                // changing.
                 false => Err((sent, self.process.cpu_seconds())),
             }
         })
@@ -132,7 +136,8 @@ impl KafkaConnect {
         self.process.kill();
     }
 
-    /// Restarts a killed worker with its stored offsets, and with only the connectors that it was first started with.
+    /// Restarts a killed worker with its stored offsets, and with only the connectors that it was
+    /// first started with.
     pub(crate) async fn restart(&mut self) {
         self.process = launch(&self.arguments, self.dir.path(), self.port).await;
     }
@@ -147,7 +152,8 @@ async fn launch(arguments: &[String], dir: &Path, port: u16) -> Process {
     process
 }
 
-/// Returns the innermost cause in the stack trace of a failed connector or task, or `None` if neither has failed.
+/// Returns the innermost cause in the stack trace of a failed connector or task, or `None` if
+/// neither has failed.
 fn failure_reason(status: &Value) -> Option<String> {
     let trace = status["connector"]["trace"].as_str().or(status["tasks"][0]["trace"].as_str())?;
     let mut causes = trace.lines().filter_map(|line| line.strip_prefix("Caused by: "));

@@ -1,9 +1,10 @@
-//! Provides a proxy for the tests of the Kafka sink. It understands enough of Kafka's protocol to make a real broker behave
-//! like a faulty one, or like a Kafka-compatible service such as Redpanda.
+//! Provides a proxy for the tests of the Kafka sink. It understands enough of Kafka's protocol to
+//! make a real broker behave like a faulty one, or like a Kafka-compatible service such as
+//! Redpanda.
 //!
-//! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
-//! The proxy answers SASL logins itself. The submodules `wire` and `produce` parse, build and edit the protocol's messages,
-//! and `damage` corrupts Produce responses.
+//! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of
+//! the requests. The proxy answers SASL logins itself. The submodules `wire` and `produce` parse,
+//! build and edit the protocol's messages, and `damage` corrupts Produce responses.
 
 mod wire;
 mod produce;
@@ -44,17 +45,20 @@ pub(crate) struct KafkaFaults {
     pub(crate) next_produce_error: Option<Code>,
     /// The batches of every Produce request get this error, and do not reach the broker.
     pub(crate) produce_error: Option<Code>,
-    /// If set, those two errors apply only to the partitions with this index. A request's other batches reach the broker.
+    /// If set, those two errors apply only to the partitions with this index. A request's other
+    /// batches reach the broker.
     pub(crate) failing_partition: Option<i32>,
     /// The throttle time that accompanies `next_produce_error` and `produce_error`.
     pub(crate) throttle_time_ms: i32,
     /// The response to the next Produce request with several batches is damaged in this way.
     pub(crate) next_damage: Option<ResponseDamage>,
-    /// New connections are offered Produce only up to this version, instead of the newest one that the proxy knows.
+    /// New connections are offered Produce only up to this version, instead of the newest one that
+    /// the proxy knows.
     pub(crate) max_produce_version: Option<i16>,
     /// The shortest time between a Produce request and its response.
     pub(crate) produce_latency: Duration,
-    /// The broker sees each producer under a new ID, so it has no state for it and accepts any first sequence number.
+    /// The broker sees each producer under a new ID, so it has no state for it and accepts any
+    /// first sequence number.
     pub(crate) has_forgotten_producers: bool,
     /// Produce responses have the base offset -1.
     pub(crate) hides_offsets: bool,
@@ -64,11 +68,13 @@ pub(crate) struct KafkaFaults {
     pub(crate) denies_broker_settings: bool,
     /// The cluster ID starts like that of a Redpanda cluster.
     pub(crate) has_redpanda_id: bool,
-    /// Each SASL login pops one error message from this list, and fails with it. Once the list is empty, every `PLAIN` login succeeds.
+    /// Each SASL login pops one error message from this list, and fails with it. Once the list is
+    /// empty, every `PLAIN` login succeeds.
     pub(crate) login_errors: Vec<&'static str>,
 }
 
-/// Statistics of the Produce requests that the proxy has received, including those that it rejected.
+/// Statistics of the Produce requests that the proxy has received, including those that it
+/// rejected.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProduceCounts {
     pub(crate) requests: usize,
@@ -79,16 +85,19 @@ pub(crate) struct ProduceCounts {
     pub(crate) partly_failed_requests: usize,
     pub(crate) max_batches_per_request: usize,
     pub(crate) max_request_bytes: usize,
-    /// The most batches of one partition that were unanswered at the same time, over all connections.
+    /// The most batches of one partition that were unanswered at the same time, over all
+    /// connections.
     pub(crate) max_in_flight_per_partition: usize,
-    /// The most requests of any kind, not only Produce, that were unanswered on one connection at the same time.
+    /// The most requests of any kind, not only Produce, that were unanswered on one connection at
+    /// the same time.
     pub(crate) max_in_flight_per_connection: usize,
     /// The `request.timeout.ms` of the first request.
     pub(crate) first_timeout_ms: Option<i32>,
 }
 
 impl KafkaProxy {
-    /// Starts a proxy without faults. `broker_address` is the `host:port` of a single broker on this machine.
+    /// Starts a proxy without faults. `broker_address` is the `host:port` of a single broker on
+    /// this machine.
     pub(crate) async fn start(broker_address: &str) -> Self {
         let state = Arc::new(ProxyState {
             port: free_port(),
@@ -190,7 +199,8 @@ impl KafkaFaults {
         Some(Rejection { partitions, code, throttle_time_ms: self.throttle_time_ms })
     }
 
-    /// Removes the last batch from `request` if its response is to be damaged. Returns the damage and that batch's partition.
+    /// Removes the last batch from `request` if its response is to be damaged. Returns the damage
+    /// and that batch's partition.
     fn withhold_batch(
         &mut self,
         request: &mut ProduceRequest,
@@ -265,8 +275,9 @@ impl ProxyState {
             if let Some(produce) = pending.produce {
                 sleep_until(produce.respond_at).await;
                 holds_responses.wait_for(|holds| !*holds).await.map_err(io::Error::other)?;
-                // The request stops counting as in flight before the response is written, because the client may send its next request
-                // immediately, and both would then be counted.
+                // The request stops counting as in flight before the response is written, because
+                // the client may send its next request immediately, and both would
+                // then be counted.
                 self.count_response(&produce.partitions);
                 let edited = self.edit_produce_response(produce, &response);
                 response = edited.ok_or(io::ErrorKind::ConnectionAborted)?;
@@ -318,7 +329,8 @@ impl ProxyState {
         PendingRequest { api_key: wire::PRODUCE, own_response, produce: Some(produce) }
     }
 
-    /// Applies the faults to a Produce response. Returns `None` if the connection must close instead.
+    /// Applies the faults to a Produce response. Returns `None` if the connection must close
+    /// instead.
     fn edit_produce_response(&self, produce: PendingProduce, message: &[u8]) -> Option<Vec<u8>> {
         let mut response = ProduceResponse::parse(message, produce.version);
         if let Some(rejection) = produce.rejection {
@@ -343,8 +355,8 @@ impl ProxyState {
         }
     }
 
-    /// Applies the faults that do not concern Produce to a response, and advertises the proxy's port instead of the broker's,
-    /// so that clients stay on it.
+    /// Applies the faults that do not concern Produce to a response, and advertises the proxy's
+    /// port instead of the broker's, so that clients stay on it.
     fn rewrite_response(&self, api_key: i16, response: &mut Vec<u8>) {
         let faults = self.faults.lock();
         match api_key {

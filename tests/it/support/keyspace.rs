@@ -1,7 +1,8 @@
 //! Creates a Cassandra keyspace for one test, and writes outbox rows to it as an application would.
 //!
-//! The outbox table resembles a Kafka topic: a row has a topic, a partition number and an *offset*, which is a `timeuuid`.
-//! The rows of one minute form a *bucket*. A relay reads as a consumer *group*. In CQL, `$k` stands for the keyspace.
+//! The outbox table resembles a Kafka topic: a row has a topic, a partition number and an *offset*,
+//! which is a `timeuuid`. The rows of one minute form a *bucket*. A relay reads as a consumer
+//! *group*. In CQL, `$k` stands for the keyspace.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,8 @@ const UUID_VARIANT: u64 = 1 << 63;
 const STATEMENT_CACHE_SIZE: usize = 16;
 const MAX_BATCH_ROWS: usize = 500;
 
-/// A connection to a keyspace. The keyspace is never dropped, because test nodes are discarded as a whole.
+/// A connection to a keyspace. The keyspace is never dropped, because test nodes are discarded as a
+/// whole.
 #[derive(Clone)]
 pub(crate) struct Keyspace {
     pub(crate) session: Arc<CachingSession>,
@@ -55,7 +57,8 @@ pub(crate) struct OutboxRow {
 impl OutboxRow {
     pub(crate) const PARTITIONS: u32 = 4;
 
-    /// Creates a row with the current time, the value `n` and the key `k{key}`. The key determines the partition.
+    /// Creates a row with the current time, the value `n` and the key `k{key}`. The key determines
+    /// the partition.
     pub(crate) fn new(n: u32, key: u32) -> Self {
         Self::at(n, key, OffsetDateTime::now_utc())
     }
@@ -100,8 +103,8 @@ impl Keyspace {
         Self::create_on(&cassandra_node(), "'dc1': 1", SessionBuilder::new()).await
     }
 
-    /// Creates a keyspace through the node at `address`. `replicas` has the replication factor of each data center, such
-    /// as `'dc1': 1`.
+    /// Creates a keyspace through the node at `address`. `replicas` has the replication factor of
+    /// each data center, such as `'dc1': 1`.
     pub(crate) async fn create_on(address: &str, replicas: &str, builder: SessionBuilder) -> Self {
         let name = format!("k{}", Uuid::new_v4().simple());
         let this = Self::connect(address, "dc1", name, builder).await;
@@ -110,7 +113,8 @@ impl Keyspace {
         this
     }
 
-    /// Connects for the keyspace `name`, and retries until the node is available. Queries use `LOCAL_QUORUM` in `datacenter`.
+    /// Connects for the keyspace `name`, and retries until the node is available. Queries use
+    /// `LOCAL_QUORUM` in `datacenter`.
     pub(crate) async fn connect(
         address: &str,
         datacenter: &str,
@@ -127,7 +131,8 @@ impl Keyspace {
             .default_execution_profile_handle(profile.build().into_handle())
             .keyspaces_to_fetch([&name]);
 
-        // The wait retries after each error, and panics only if the same error persists for too long.
+        // The wait retries after each error, and panics only if the same error persists for too
+        // long.
         let connect = async || builder.build().await.map_err(|error| error.to_string());
         let session = wait_while_progressing("a Cassandra session", connect).await;
         Self {
@@ -137,9 +142,10 @@ impl Keyspace {
         }
     }
 
-    /// Returns the configuration of a relay that reads the topic `orders` as the group `billing`, with short intervals,
-    /// and delivers to the test's Kafka `topics`. `delay` is how old a row must be before the relay reads it, and `sweeps` lists how long
-    /// afterwards the relay searches again for late rows.
+    /// Returns the configuration of a relay that reads the topic `orders` as the group `billing`,
+    /// with short intervals, and delivers to the test's Kafka `topics`. `delay` is how old a
+    /// row must be before the relay reads it, and `sweeps` lists how long afterwards the relay
+    /// searches again for late rows.
     pub(crate) fn settings(&self, topics: &Topics) -> Settings {
         Settings::from(json!({
             "source": {"cassandra": {
@@ -196,8 +202,9 @@ impl Keyspace {
         threshold.parse().unwrap()
     }
 
-    /// Inserts `rows` with a TTL of one second, and waits until they have expired. This imitates a consumer that gives its delivered
-    /// rows a TTL. Each row leaves four tombstones, one for each column outside the primary key.
+    /// Inserts `rows` with a TTL of one second, and waits until they have expired. This imitates a
+    /// consumer that gives its delivered rows a TTL. Each row leaves four tombstones, one for
+    /// each column outside the primary key.
     pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
         let insert = format!(
             "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
@@ -231,8 +238,8 @@ impl Keyspace {
         .await;
     }
 
-    /// Stores the offsets up to which `group` has read, as one CQL expression for each partition. The table `consumer_lock` holds
-    /// each group's offsets.
+    /// Stores the offsets up to which `group` has read, as one CQL expression for each partition.
+    /// The table `consumer_lock` holds each group's offsets.
     pub(crate) async fn commit_offsets(&self, group: &str, offsets: [&str; 4]) {
         for (partition, offset) in offsets.iter().enumerate() {
             self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;

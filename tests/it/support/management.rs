@@ -1,7 +1,9 @@
-//! A minimal client of RabbitMQ's management API, with which tests set up virtual hosts, users, exchanges and queues.
+//! A minimal client of RabbitMQ's management API, with which tests set up virtual hosts, users,
+//! exchanges and queues.
 //!
-//! Each request blocks for a few milliseconds. The client is synchronous so that a fixture can clean up in `Drop`.
-//! A `path` is the list of URL segments after `/api`, such as `["queues", vhost, name]`.
+//! Each request blocks for a few milliseconds. The client is synchronous so that a fixture can
+//! clean up in `Drop`. A `path` is the list of URL segments after `/api`, such as `["queues",
+//! vhost, name]`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -48,13 +50,15 @@ impl Management {
         self.request_or_panic("POST", path, body);
     }
 
-    /// Returns the resource at `path`, or `None` if it does not exist. Panics if the broker is unavailable.
+    /// Returns the resource at `path`, or `None` if it does not exist. Panics if the broker is
+    /// unavailable.
     pub(crate) fn get(self, path: &[&str]) -> Option<Value> {
         let (code, body) = self.request("GET", path, "").expect("the management API");
         (code == 200).then(|| serde_json::from_str(&body).unwrap())
     }
 
-    /// Returns the JSON response for `path` whatever its status, or `None` if there is none. It never panics.
+    /// Returns the JSON response for `path` whatever its status, or `None` if there is none. It
+    /// never panics.
     pub(crate) fn try_get(self, path: &[&str]) -> Option<Value> {
         let (_code, body) = self.request("GET", path, "").ok()?;
         serde_json::from_str(&body).ok()
@@ -72,7 +76,8 @@ impl Management {
         assert!((200..300).contains(&code), "{method} {path:?} {body}: {code} {answer}");
     }
 
-    /// Sends one request, and returns the status code and the body. The segments of `path` may contain any character.
+    /// Sends one request, and returns the status code and the body. The segments of `path` may
+    /// contain any character.
     fn request(self, method: &str, path: &[&str], body: &str) -> std::io::Result<(u16, String)> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
@@ -90,7 +95,8 @@ impl Management {
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
-        // The status line looks like `HTTP/1.0 200 OK`. A malformed response gets the code 0, which is not a success.
+        // The status line looks like `HTTP/1.0 200 OK`. A malformed response gets the code 0, which
+        // is not a success.
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
         Ok((code, body.to_owned()))
     }

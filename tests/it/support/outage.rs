@@ -1,7 +1,8 @@
 //! The fixture for tests and benchmarks of sink outages.
 //!
-//! It combines a sink that can be stopped with a private PostgreSQL server, to whose WAL no other test writes.
-//! It writes numbered events, and checks that all of them are delivered in the order of their keys.
+//! It combines a sink that can be stopped with a private PostgreSQL server, to whose WAL no other
+//! test writes. It writes numbered events, and checks that all of them are delivered in the order
+//! of their keys.
 
 use std::collections::{HashMap, HashSet};
 
@@ -53,7 +54,8 @@ impl OutageSink {
         let extra_settings = &[];
         let server = PrivateRabbit::start(RabbitVersion::Newest, extra_settings).await;
         let rabbit = Rabbit::create_on(server.node(), "outage");
-        // This creates the exchange to which the relay publishes, and one queue for each aggregate type, such as `order`.
+        // This creates the exchange to which the relay publishes, and one queue for each aggregate
+        // type, such as `order`.
         rabbit.create_layout(QueueKind::Quorum);
         Self::Rabbit((rabbit, server).into())
     }
@@ -102,7 +104,8 @@ impl OutageSink {
             }
             Self::Webhook(server) => {
                 let url = format!("http://127.0.0.1:{}", server.nginx.port);
-                // An HTTP sink replaces the stdout sink, whose name is `out`. The empty route sends every event to it.
+                // An HTTP sink replaces the stdout sink, whose name is `out`. The empty route sends
+                // every event to it.
                 Settings::stdout(database)
                     .with(
                         "sinks.out",
@@ -125,7 +128,8 @@ async fn create_order_topic(brokers: &str) -> Topics {
 }
 
 impl OutageFixture {
-    /// Starts PostgreSQL and runs `pgoutbox init`. `source` is an object of additional settings under `source.postgres`.
+    /// Starts PostgreSQL and runs `pgoutbox init`. `source` is an object of additional settings
+    /// under `source.postgres`.
     pub(crate) async fn new(version: Server, sink: OutageSink, source: Value) -> Self {
         let server_settings = &[];
         let server = PrivatePostgres::start(version, server_settings).await;
@@ -143,8 +147,8 @@ impl OutageFixture {
         Self { database, settings, sink, server }
     }
 
-    /// Commits `events` events of about 400 bytes, spread over `keys` ordering keys, and then writes unrelated WAL.
-    /// Each payload contains the event's `key` and its number `n`.
+    /// Commits `events` events of about 400 bytes, spread over `keys` ordering keys, and then
+    /// writes unrelated WAL. Each payload contains the event's `key` and its number `n`.
     pub(crate) async fn write(&self, events: u64, keys: u64, unrelated_bytes: u64) {
         let sql = format!(
             "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
@@ -170,7 +174,8 @@ impl OutageFixture {
         self.query_number("SELECT count(*) FROM pgoutbox.parked").await
     }
 
-    /// Lowers `max_slot_wal_keep_size` until PostgreSQL has invalidated the slot, and then removes the limit.
+    /// Lowers `max_slot_wal_keep_size` until PostgreSQL has invalidated the slot, and then removes
+    /// the limit.
     pub(crate) async fn invalidate_slot(&self) {
         let sql = self.database.sql();
         // An open transaction that has written WAL keeps the slot's `restart_lsn` from advancing.
@@ -195,7 +200,8 @@ impl OutageFixture {
         self.verify_count(written).await
     }
 
-    /// Like [`Self::verify`], but expects `written` events instead of querying the database for their number.
+    /// Like [`Self::verify`], but expects `written` events instead of querying the database for
+    /// their number.
     pub(crate) async fn verify_count(&self, written: usize) -> usize {
         let mut arrivals = Arrivals::default();
         match &self.sink {
@@ -243,8 +249,9 @@ struct Arrivals {
 }
 
 impl Arrivals {
-    /// Examines the new messages at the end of `all`, and returns the number of distinct events so far.
-    /// `body` extracts a message's payload. Panics if an event first arrives after a later event of its key.
+    /// Examines the new messages at the end of `all`, and returns the number of distinct events so
+    /// far. `body` extracts a message's payload. Panics if an event first arrives after a later
+    /// event of its key.
     fn check_and_count<T>(&mut self, all: &[T], body: fn(&T) -> &[u8]) -> usize {
         let new_messages = &all[self.message_count..];
         self.message_count = all.len();

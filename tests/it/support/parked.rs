@@ -38,7 +38,8 @@ pub(crate) fn run_parked(settings: &Settings, arguments: &[&str]) -> Output {
     tokio::task::block_in_place(|| Relay::subcommand(settings, "parked", arguments))
 }
 
-/// Runs `pgoutbox parked` with `arguments`, asserts that it succeeds, and returns its standard output.
+/// Runs `pgoutbox parked` with `arguments`, asserts that it succeeds, and returns its standard
+/// output.
 #[track_caller]
 pub(crate) fn run_parked_ok(settings: &Settings, arguments: &[&str]) -> String {
     let output = run_parked(settings, arguments);

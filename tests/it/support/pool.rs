@@ -1,7 +1,8 @@
 //! Lends servers that tests may stop, kill and freeze, each to one test at a time.
 //!
-//! Starting a broker costs more CPU than most tests do, so a returned server stays alive for the next test. An idle JVM is
-//! not free either, so a server that no test borrows for [`MAX_IDLE_TIME`] is stopped.
+//! Starting a broker costs more CPU than most tests do, so a returned server stays alive for the
+//! next test. An idle JVM is not free either, so a server that no test borrows for
+//! [`MAX_IDLE_TIME`] is stopped.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
@@ -13,8 +14,9 @@ use tokio::time::Instant;
 
 use crate::common::blocking::pause_ms;
 
-/// How long a returned server keeps running. Tests run in the order of their names, so those that borrow a server come
-/// in groups, and this time is long enough to keep the server between the tests of a group.
+/// How long a returned server keeps running. Tests run in the order of their names, so those that
+/// borrow a server come in groups, and this time is long enough to keep the server between the
+/// tests of a group.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(120);
 
 /// All servers of one kind.
@@ -29,7 +31,8 @@ struct Idle<T> {
     since: Instant,
 }
 
-/// A server that belongs to one test until it is dropped. If that test fails, the server is stopped and not reused.
+/// A server that belongs to one test until it is dropped. If that test fails, the server is stopped
+/// and not reused.
 pub(crate) struct Lent<T: Send + 'static> {
     /// This is `None` only after `drop` has returned the server to the pool.
     server: Option<T>,
@@ -64,7 +67,8 @@ impl<T: Send> Pool<T> {
         Lent { server: Some(server), pool: self, _permit: permit }
     }
 
-    /// Adds `server` to the idle servers, and stops it after [`MAX_IDLE_TIME`] unless it has been borrowed since.
+    /// Adds `server` to the idle servers, and stops it after [`MAX_IDLE_TIME`] unless it has been
+    /// borrowed since.
     fn take_back(&'static self, server: T) {
         self.idle.lock().unwrap().push(Idle { server, since: Instant::now() });
 

@@ -1,6 +1,7 @@
 //! Runs an Alertmanager for a single test, and reads the alerts that it has received.
 //!
-//! The process runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
+//! The process runs as the *server account*, which is an unprivileged user if the tests run as
+//! root, so that user must own its files.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,8 @@ use super::{Certificates, http, wait_until};
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
-/// A configuration that sends no notifications, and includes the inhibition rules that pgoutbox ships.
+/// A configuration that sends no notifications, and includes the inhibition rules that pgoutbox
+/// ships.
 const CONFIGURATION: &str = concat!(
     "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n",
     include_str!("../../../deploy/alertmanager/inhibit-rules.yml")
@@ -46,7 +48,8 @@ impl PrivateAlertmanager {
         this
     }
 
-    /// Starts an Alertmanager that serves TLS as `localhost`, and requires [`USER`] and [`PASSWORD`].
+    /// Starts an Alertmanager that serves TLS as `localhost`, and requires [`USER`] and
+    /// [`PASSWORD`].
     pub(crate) async fn start_with_tls(certificates: &Certificates) -> Self {
         let dir = server_directory();
         let port = free_port();
@@ -92,7 +95,8 @@ impl PrivateAlertmanager {
         serde_json::from_str(&body).unwrap()
     }
 
-    /// Returns the sorted names of the alerts in `state` (`active` or `suppressed`), without the prefix `Pgoutbox`.
+    /// Returns the sorted names of the alerts in `state` (`active` or `suppressed`), without the
+    /// prefix `Pgoutbox`.
     pub(crate) async fn alert_names(&self, state: &str) -> Vec<String> {
         let alerts =
             self.alerts().await.into_iter().filter(|alert| alert["status"]["state"] == state);

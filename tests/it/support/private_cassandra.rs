@@ -1,6 +1,7 @@
 //! Runs Cassandra nodes for a single test, which may stop and restart them.
 //!
-//! A node runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
+//! A node runs as the *server account*, which is an unprivileged user if the tests run as root, so
+//! that user must own its files.
 
 use std::fs;
 
@@ -9,8 +10,9 @@ use tempfile::TempDir;
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
-/// The shell script that configures and runs a node. Its arguments are the node's directory, address, data center, storage port and
-/// CQL port. It appends the directory's `extra.yaml` to `cassandra.yaml`.
+/// The shell script that configures and runs a node. Its arguments are the node's directory,
+/// address, data center, storage port and CQL port. It appends the directory's `extra.yaml` to
+/// `cassandra.yaml`.
 const NODE_SCRIPT: &str = include_str!("../../../dev/lib/cassandra-node");
 
 /// One node. Dropping it kills the process and deletes its data.
@@ -26,7 +28,8 @@ pub(crate) struct PrivateCassandra {
 }
 
 impl PrivateCassandra {
-    /// Starts the first node of a new cluster, in the data center `dc1`. `yaml` is added to its configuration.
+    /// Starts the first node of a new cluster, in the data center `dc1`. `yaml` is added to its
+    /// configuration.
     pub(crate) async fn start(yaml: &str) -> Self {
         let number = 1;
         Self::create(number, "dc1", [free_port(), free_port()], yaml).await
@@ -58,7 +61,8 @@ impl PrivateCassandra {
         self.stop_with_signal("TERM").await;
     }
 
-    /// Sends `signal`, such as `KILL`, and waits for the node to exit. Does nothing if the node is stopped.
+    /// Sends `signal`, such as `KILL`, and waits for the node to exit. Does nothing if the node is
+    /// stopped.
     pub(crate) async fn stop_with_signal(&mut self, signal: &str) {
         if let Some(mut process) = self.process.take() {
             process.signal(signal);
@@ -76,8 +80,8 @@ impl PrivateCassandra {
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));
-        // Tests kill the peers, which are all nodes but the first. A killed node restarts without its keyspaces, unless it has
-        // flushed each schema change to disk.
+        // Tests kill the peers, which are all nodes but the first. A killed node restarts without
+        // its keyspaces, unless it has flushed each schema change to disk.
         let is_peer = number > 1;
         command.env("CASSANDRA_FLUSH_SCHEMA", is_peer.to_string());
 

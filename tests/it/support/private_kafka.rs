@@ -1,7 +1,9 @@
-//! Runs a Kafka cluster for one test at a time, which may stop or kill its brokers and configure their authentication.
+//! Runs a Kafka cluster for one test at a time, which may stop or kill its brokers and configure
+//! their authentication.
 //!
-//! Methods take a broker's index, from 0. Kafka's node ID is the index plus one. Broker 0 is also the KRaft controller.
-//! Tests can reuse clusters through a *pool*. A borrowed cluster, [`Lent`], returns to the pool when it is dropped, unless its test has failed.
+//! Methods take a broker's index, from 0. Kafka's node ID is the index plus one. Broker 0 is also
+//! the KRaft controller. Tests can reuse clusters through a *pool*. A borrowed cluster, [`Lent`],
+//! returns to the pool when it is dropped, unless its test has failed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,19 +29,24 @@ const CLUSTER_ID: &str = "cGdvdXRib3gtdGVzdHMtMQ";
 /// The file in a broker's directory that holds the key set of [`TokenCheck::Keys`].
 const TOKEN_KEYS_FILE: &str = "keys.json";
 
-/// The folder in a broker's directory that holds the compiled Java validator of [`TokenCheck::SignedUrls`].
+/// The folder in a broker's directory that holds the compiled Java validator of
+/// [`TokenCheck::SignedUrls`].
 const CLASSES_DIR: &str = "classes";
 
 /// The options of a private cluster. The default is one broker without TLS or authentication.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KafkaOptions {
-    /// The number of brokers besides the first. They are not controllers, so the cluster survives their loss.
+    /// The number of brokers besides the first. They are not controllers, so the cluster survives
+    /// their loss.
     pub(crate) more_brokers: usize,
-    /// Whether to use the JIT compiler, collector and heap of `kafka-server-start.sh`, not those that start quickly.
+    /// Whether to use the JIT compiler, collector and heap of `kafka-server-start.sh`, not those
+    /// that start quickly.
     pub(crate) production_jvm: bool,
-    /// Whether to add a SASL PLAIN listener, on which the user `relay` may do only what ACLs allow.
+    /// Whether to add a SASL PLAIN listener, on which the user `relay` may do only what ACLs
+    /// allow.
     pub(crate) acls: bool,
-    /// If set, adds three TLS listeners: an anonymous one, one for mutual TLS, and one where `relay` uses SCRAM.
+    /// If set, adds three TLS listeners: an anonymous one, one for mutual TLS, and one where
+    /// `relay` uses SCRAM.
     pub(crate) tls: Option<KafkaTls>,
     /// If set, adds a SASL OAUTHBEARER listener that validates tokens in this way.
     pub(crate) tokens: Option<TokenCheck>,
@@ -52,7 +59,8 @@ pub(crate) struct KafkaOptions {
 pub(crate) enum TokenCheck {
     /// Accepts JWTs for the audience `kafka` that are signed by a key in this JSON Web Key Set.
     Keys(Value),
-    /// Accepts presigned URLs, as Amazon MSK does. The tests' own `SignedUrls.java` checks their signatures.
+    /// Accepts presigned URLs, as Amazon MSK does. The tests' own `SignedUrls.java` checks their
+    /// signatures.
     SignedUrls,
 }
 
@@ -86,7 +94,8 @@ pub(crate) enum KafkaListener {
     Scram,
     /// SASL OAUTHBEARER without TLS.
     Token,
-    /// Like `Plain`, but the brokers advertise another port, which is closed unless the test listens on it.
+    /// Like `Plain`, but the brokers advertise another port, which is closed unless the test
+    /// listens on it.
     Misadvertised,
 }
 
@@ -137,7 +146,8 @@ impl KafkaOptions {
 }
 
 impl PrivateKafka {
-    /// Borrows a cluster of one broker, with ACLs enabled, from a pool of at most two such clusters.
+    /// Borrows a cluster of one broker, with ACLs enabled, from a pool of at most two such
+    /// clusters.
     pub(crate) async fn from_pool() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(2);
         let two_brokers = false;
@@ -151,7 +161,8 @@ impl PrivateKafka {
         Self::lend(&POOL, two_brokers).await
     }
 
-    /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled, and either one broker or `two_brokers`.
+    /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled, and
+    /// either one broker or `two_brokers`.
     pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
         // These settings quickly return a partition's leadership to its preferred replica.
         let properties = [
@@ -189,7 +200,8 @@ impl PrivateKafka {
         Ok(())
     }
 
-    /// Starts a cluster and waits until it is ready. By default, it does not create topics automatically.
+    /// Starts a cluster and waits until it is ready. By default, it does not create topics
+    /// automatically.
     pub(crate) async fn start(options: &KafkaOptions) -> Self {
         let mut brokers: Vec<Broker> = Vec::new();
         for node_id in 1..=options.more_brokers + 1 {
@@ -227,7 +239,8 @@ impl PrivateKafka {
         format!("127.0.0.1:{}", self.brokers[0].misadvertised_port)
     }
 
-    /// Returns the address that each broker advertises for [`KafkaListener::Misadvertised`], in the order of [`Self::brokers_of`].
+    /// Returns the address that each broker advertises for [`KafkaListener::Misadvertised`], in the
+    /// order of [`Self::brokers_of`].
     #[allow(dead_code, reason = "only `make compare` uses this")]
     pub(crate) fn misadvertised_addresses(&self) -> Vec<String> {
         let address = |broker: &Broker| format!("127.0.0.1:{}", broker.misadvertised_port);
@@ -250,7 +263,8 @@ impl PrivateKafka {
         self.brokers[broker].dir.path().join("data")
     }
 
-    /// Returns the librdkafka properties that log in to the SASL PLAIN listener as the user `relay`.
+    /// Returns the librdkafka properties that log in to the SASL PLAIN listener as the user
+    /// `relay`.
     pub(crate) fn sasl_properties() -> [(&'static str, &'static str); 4] {
         [
             ("security.protocol", "SASL_PLAINTEXT"),
@@ -267,7 +281,8 @@ impl PrivateKafka {
             .args(arguments));
     }
 
-    /// Sends a signal, named without `SIG`, to a broker. Signaling broker 0 affects the controller too.
+    /// Sends a signal, named without `SIG`, to a broker. Signaling broker 0 affects the controller
+    /// too.
     pub(crate) fn signal(&self, broker: usize, signal: &str) {
         self.brokers[broker].process.signal(signal);
     }
@@ -306,17 +321,20 @@ impl PrivateKafka {
         .await;
     }
 
-    /// Polls the cluster's metadata until it meets `condition`. `what` describes the wait if it times out.
+    /// Polls the cluster's metadata until it meets `condition`. `what` describes the wait if it
+    /// times out.
     async fn wait_metadata(&self, what: &str, condition: impl Fn(&Metadata) -> bool) {
         let mut properties = ClientConfig::new();
         properties.set("bootstrap.servers", self.brokers()).set("log_level", "0");
         wait_while_progressing(what, async || {
-            // Each attempt uses a new client, because one that has received an empty broker list never recovers.
+            // Each attempt uses a new client, because one that has received an empty broker list
+            // never recovers.
             let client: BaseConsumer = properties.create().unwrap();
             let fetch_all_topics = || client.fetch_metadata(None, Duration::from_secs(2));
             let metadata = tokio::task::block_in_place(fetch_all_topics);
 
-            // An `Err` continues the wait for as long as its value changes, so the wait lasts while the brokers are using the CPU.
+            // An `Err` continues the wait for as long as its value changes, so the wait lasts while
+            // the brokers are using the CPU.
             let cpu_seconds: u64 =
                 self.brokers.iter().map(|broker| broker.process.cpu_seconds()).sum();
             match metadata {
@@ -329,7 +347,8 @@ impl PrivateKafka {
 }
 
 impl Broker {
-    /// Writes a new broker's configuration, formats its storage and launches it, without waiting for it.
+    /// Writes a new broker's configuration, formats its storage and launches it, without waiting
+    /// for it.
     fn start(node_id: usize, controller_port: u16, options: &KafkaOptions) -> Self {
         let dir = server_directory();
         let listeners: Vec<_> =
@@ -375,19 +394,21 @@ impl Broker {
     }
 }
 
-/// The Java argument file in a broker's directory, which is empty or holds [`PRODUCTION_JVM_OPTIONS`].
+/// The Java argument file in a broker's directory, which is empty or holds
+/// [`PRODUCTION_JVM_OPTIONS`].
 const JVM_OPTIONS_FILE: &str = "jvm.options";
 const PRODUCTION_JVM_OPTIONS: &str =
     "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -Xms1g -Xmx1g";
 
 fn launch(dir: &Path) -> Process {
     let mut command = server_command(java());
-    // These JVM options save page faults and full garbage collections during a start. Benchmarks, which are release builds, omit them.
+    // These JVM options save page faults and full garbage collections during a start. Benchmarks,
+    // which are release builds, omit them.
     if cfg!(debug_assertions) {
         command.args(["-XX:+UseTransparentHugePages", "-XX:MetaspaceSize=128m"]);
     }
-    // Kafka loads a key set only from a URL that is explicitly allowed. `kafka_arguments` is the path of a Java argument file with
-    // Kafka's class path and the options for a fast start.
+    // Kafka loads a key set only from a URL that is explicitly allowed. `kafka_arguments` is the
+    // path of a Java argument file with Kafka's class path and the options for a fast start.
     let keys = format!("file://{}", path_string(&dir.join(TOKEN_KEYS_FILE)));
     command
         .args(["-Xms64m", "-Xmx256m"])
@@ -402,7 +423,8 @@ fn launch(dir: &Path) -> Process {
     Process::start(command, &dir.join("log"))
 }
 
-/// Compiles `SignedUrls.java` into `classes`. It calls the Java runtime's compiler module, so it needs no `javac`.
+/// Compiles `SignedUrls.java` into `classes`. It calls the Java runtime's compiler module, so it
+/// needs no `javac`.
 fn compile_signed_url_validator(classes: &Path) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/sink/kafka_sink/SignedUrls.java");
     let libraries = kafka_libraries();
@@ -440,8 +462,9 @@ fn server_properties(
         ("auto.create.topics.enable", "false".to_owned()),
         // Tests produce records with old timestamps, which retention must not delete.
         ("log.retention.ms", "-1".to_owned()),
-        // The broker allocates this buffer, here 4 MiB, as one array at its start. The default of 128 MiB does not always fit
-        // into the old generation of the heap (171 MiB), and the broker exits with `OutOfMemoryError`.
+        // The broker allocates this buffer, here 4 MiB, as one array at its start. The default of
+        // 128 MiB does not always fit into the old generation of the heap (171 MiB), and
+        // the broker exits with `OutOfMemoryError`.
         ("log.cleaner.dedupe.buffer.size", (4 << 20).to_string()),
         ("offsets.topic.replication.factor", "1".to_owned()),
         ("offsets.topic.num.partitions", "1".to_owned()),
@@ -486,7 +509,8 @@ fn server_properties(
     lines.into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
 }
 
-/// Returns the settings that enable ACLs. The anonymous clients of the plaintext listener are superusers.
+/// Returns the settings that enable ACLs. The anonymous clients of the plaintext listener are
+/// superusers.
 fn acl_properties() -> [(&'static str, String); 5] {
     [
         (
@@ -519,7 +543,8 @@ fn tls_properties(tls: &KafkaTls) -> [(&'static str, String); 7] {
     ]
 }
 
-/// Returns the OAUTHBEARER settings. `connections.max.reauth.ms` makes a login expire together with its token.
+/// Returns the OAUTHBEARER settings. `connections.max.reauth.ms` makes a login expire together with
+/// its token.
 fn token_properties(dir: &Path, check: &TokenCheck) -> [(&'static str, String); 7] {
     let handler = match check {
         TokenCheck::Keys(_) => {

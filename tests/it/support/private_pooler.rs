@@ -1,6 +1,8 @@
-//! Runs PgBouncer for a single test. Each transaction gets whichever of a few server connections is free.
+//! Runs PgBouncer for a single test. Each transaction gets whichever of a few server connections is
+//! free.
 //!
-//! PgBouncer runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
+//! PgBouncer runs as the *server account*, which is an unprivileged user if the tests run as root,
+//! so that user must own its files.
 
 use std::fs;
 
@@ -22,7 +24,8 @@ impl PrivatePooler {
     /// The number of server connections that all clients share.
     pub(crate) const POOL_SIZE: u32 = 3;
 
-    /// Starts PgBouncer in front of the server of `database`, and waits until the relay's role can log in through it.
+    /// Starts PgBouncer in front of the server of `database`, and waits until the relay's role can
+    /// log in through it.
     pub(crate) async fn start(database: &Database) -> Self {
         let dir = server_directory();
         let port = free_port();

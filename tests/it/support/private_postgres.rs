@@ -1,8 +1,10 @@
-//! Runs a PostgreSQL server for a single test, which may configure, stop, kill, replicate or upgrade it.
+//! Runs a PostgreSQL server for a single test, which may configure, stop, kill, replicate or
+//! upgrade it.
 //!
-//! A [`Server`] selects the PostgreSQL version, and `settings` are names and values for `postgresql.conf`.
-//! [`PostgresFiles`] is a temporary directory whose subdirectory `data` is the data directory. Its method `as_owner` builds a command
-//! that runs in the temporary directory, as the user who owns the files.
+//! A [`Server`] selects the PostgreSQL version, and `settings` are names and values for
+//! `postgresql.conf`. [`PostgresFiles`] is a temporary directory whose subdirectory `data` is the
+//! data directory. Its method `as_owner` builds a command that runs in the temporary directory, as
+//! the user who owns the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,7 +44,8 @@ impl PrivatePostgres {
         Self::start_in_namespace(None, server, settings).await
     }
 
-    /// Starts a fresh server inside the network `namespace`, or on the loopback interface if that is `None`.
+    /// Starts a fresh server inside the network `namespace`, or on the loopback interface if that
+    /// is `None`.
     pub(crate) async fn start_in_namespace(
         namespace: Option<Namespace>,
         server: Server,
@@ -56,8 +59,8 @@ impl PrivatePostgres {
         Self::start_in(files, server, settings).await
     }
 
-    /// Starts a standby that synchronizes this server's failover slots. From then on, those slots stream only the WAL
-    /// that the standby has received.
+    /// Starts a standby that synchronizes this server's failover slots. From then on, those slots
+    /// stream only the WAL that the standby has received.
     pub(crate) async fn start_failover_standby(&self) -> Self {
         let admin = self.cluster().connect("postgres").await;
         admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
@@ -76,7 +79,8 @@ impl PrivatePostgres {
         let files = PostgresFiles::empty(self.server.programs());
         let sql = self.cluster().connect("postgres").await;
 
-        // This takes a base backup by hand, because the newest version is installed without `pg_basebackup`.
+        // This takes a base backup by hand, because the newest version is installed without
+        // `pg_basebackup`.
         sql.run("SELECT pg_backup_start('standby', true)").await;
         let copy = r#"cp -a "$0" data && rm -r data/postmaster.pid data/pg_replslot && mkdir data/pg_replslot"#;
         run(files.as_owner("sh").args(["-c", copy]).arg(self.data_directory()));
@@ -89,14 +93,16 @@ impl PrivatePostgres {
         Self::start_in(files, self.server, &settings).await
     }
 
-    /// Stops this server, upgrades it to the version `server` with `pg_upgrade`, and starts the upgraded server.
+    /// Stops this server, upgrades it to the version `server` with `pg_upgrade`, and starts the
+    /// upgraded server.
     pub(crate) async fn upgrade(mut self, server: Server) -> Self {
         self.clear_column_options().await;
         assert!(self.stop("fast").has_stopped);
 
-        // The upgraded server needs a new system identifier, so this runs `initdb` instead of copying the cached data directory
-        // (`template`), from which the old server may have been copied too.
-        // Data checksums are on by default from PostgreSQL 18, but `pg_upgrade` needs them to match the old server's.
+        // The upgraded server needs a new system identifier, so this runs `initdb` instead of
+        // copying the cached data directory (`template`), from which the old server may
+        // have been copied too. Data checksums are on by default from PostgreSQL 18, but
+        // `pg_upgrade` needs them to match the old server's.
         let is_from_older_version = self.server != server;
         let files =
             initdb(server, if is_from_older_version { &["--no-data-checksums"] } else { &[] });
@@ -105,8 +111,8 @@ impl PrivatePostgres {
         Self::start_in(files, server, &[]).await
     }
 
-    /// Resets the per-column options (`pg_attribute.attoptions`) in every database. PostgreSQL 15.20 sets an option that 19rc1 refuses
-    /// to restore, which would make `pg_upgrade` fail.
+    /// Resets the per-column options (`pg_attribute.attoptions`) in every database. PostgreSQL
+    /// 15.20 sets an option that 19rc1 refuses to restore, which would make `pg_upgrade` fail.
     async fn clear_column_options(&self) {
         let cluster = self.cluster();
         let query = "SELECT datname FROM pg_database WHERE datallowconn";
@@ -215,7 +221,8 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
         files.host(),
         files.directory().display()
     );
-    // With `mmap`, dynamic shared memory is in the data directory, so a killed server leaves none of it behind in `/dev/shm`.
+    // With `mmap`, dynamic shared memory is in the data directory, so a killed server leaves none
+    // of it behind in `/dev/shm`.
     text.push_str("fsync = off\nshared_buffers = 32MB\ndynamic_shared_memory_type = mmap\n");
     // From PostgreSQL 19, logical decoding works with the default `wal_level`.
     if server.major() < 19 {
@@ -225,7 +232,8 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
         text.push_str(&format!("{name} = '{}'\n", value.replace('\'', "''")));
     }
 
-    // This file is included last, so it overrides `postgresql.conf`. `ALTER SYSTEM` still overrides both.
+    // This file is included last, so it overrides `postgresql.conf`. `ALTER SYSTEM` still overrides
+    // both.
     files.write("data/private.conf", &text);
     let main = files.data().join("postgresql.conf");
     let text = fs::read_to_string(&main).unwrap();
@@ -234,15 +242,16 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
     }
 }
 
-/// Returns a pristine data directory of this version, which is created on first use. New servers copy it, because
-/// that is much faster than running `initdb`, which takes about a second.
+/// Returns a pristine data directory of this version, which is created on first use. New servers
+/// copy it, because that is much faster than running `initdb`, which takes about a second.
 fn template(server: Server) -> PathBuf {
     let version = run(Command::new(server.programs().join("postgres")).arg("--version"));
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let template = Path::new(env!("CARGO_TARGET_TMPDIR")).join(version);
     if !template.exists() {
         let files = initdb(server, &[]);
-        // Several tests may create the template at once. The first rename succeeds, and the others discard their copies.
+        // Several tests may create the template at once. The first rename succeeds, and the others
+        // discard their copies.
         let staging = template.with_extension(Uuid::new_v4().simple().to_string());
         run(Command::new("cp").arg("-a").arg(files.data()).arg(&staging));
         if fs::rename(&staging, &template).is_err() {

@@ -1,6 +1,7 @@
 //! Runs a RabbitMQ node for one test at a time, which may configure, stop or kill it.
 //!
-//! The node runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
+//! The node runs as the *server account*, which is an unprivileged user if the tests run as root,
+//! so that user must own its files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,7 +22,8 @@ use super::services::{RabbitVersion, rabbit_port_mapper};
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
-/// The shell script that runs a node or one of its CLI tools. It is copied into the node's directory as `run`, and reads `node.env` there.
+/// The shell script that runs a node or one of its CLI tools. It is copied into the node's
+/// directory as `run`, and reads `node.env` there.
 const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");
 
 /// A node; dropping it kills it and deletes its data.
@@ -32,8 +34,8 @@ pub(crate) struct PrivateRabbit {
 }
 
 impl PrivateRabbit {
-    /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it, because the next test
-    /// reuses the node.
+    /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it,
+    /// because the next test reuses the node.
     pub(crate) async fn from_pool(version: RabbitVersion) -> Lent<Self> {
         const MAX_NODES_PER_VERSION: usize = 1;
         static OLDEST: Pool<PrivateRabbit> = Pool::new(MAX_NODES_PER_VERSION);
@@ -60,14 +62,16 @@ impl PrivateRabbit {
         Self::start_with_files(version, settings, &[]).await
     }
 
-    /// Starts a node that also accepts OAuth 2 tokens for the audience `rabbitmq`, signed with HS256 under the key ID `k`.
-    /// `backend_settings` put the OAuth 2 backend into `auth_backends.2`, directly or behind the cache.
+    /// Starts a node that also accepts OAuth 2 tokens for the audience `rabbitmq`, signed with
+    /// HS256 under the key ID `k`. `backend_settings` put the OAuth 2 backend into
+    /// `auth_backends.2`, directly or behind the cache.
     pub(crate) async fn start_with_oauth(
         version: RabbitVersion,
         signing_key: &[u8],
         backend_settings: &[(&str, &str)],
     ) -> Self {
-        // A channel notices an expired token at its next tick, which by default comes once per minute.
+        // A channel notices an expired token at its next tick, which by default comes once per
+        // minute.
         let advanced = r#"[
             {rabbit, [{channel_tick_interval, 500}]},
             {rabbitmq_auth_backend_oauth2, [
@@ -90,7 +94,8 @@ impl PrivateRabbit {
         Self::start_with_files(version, &settings, &files).await
     }
 
-    /// Like [`Self::start`], but first adds or replaces `files` in the node's directory, given as names and contents.
+    /// Like [`Self::start`], but first adds or replaces `files` in the node's directory, given as
+    /// names and contents.
     async fn start_with_files(
         version: RabbitVersion,
         settings: &[(&str, &str)],
@@ -117,8 +122,8 @@ impl PrivateRabbit {
         this
     }
 
-    /// Starts a node that also listens with TLS. Through SASL EXTERNAL, it accepts client certificates from the CA of
-    /// `certificates`, and takes the common name as the user name.
+    /// Starts a node that also listens with TLS. Through SASL EXTERNAL, it accepts client
+    /// certificates from the CA of `certificates`, and takes the common name as the user name.
     pub(crate) async fn start_with_tls(
         version: RabbitVersion,
         certificates: &Certificates,
@@ -187,23 +192,27 @@ fn launch(dir: &Path) -> Process {
     Process::start(command, &dir.join("log"))
 }
 
-/// Returns a command that runs the node so that it stays responsive while many tests run in parallel.
+/// Returns a command that runs the node so that it stays responsive while many tests run in
+/// parallel.
 ///
-/// Linux's autogroup scheduling divides the CPU equally among process sessions, so `setsid` gives the node a session of its own.
-/// Otherwise the node would split one share with all tests and their processes, and delay the tests that wait to borrow it.
+/// Linux's autogroup scheduling divides the CPU equally among process sessions, so `setsid` gives
+/// the node a session of its own. Otherwise the node would split one share with all tests and their
+/// processes, and delay the tests that wait to borrow it.
 fn command_for_busy_machine(script: &Path) -> Command {
     let mut command = server_command("setsid");
     command.arg(script);
-    // `server_command` starts a new process group by default. As a group's leader, `setsid` would fork, and the node would not have
-    // the PID to which tests send signals. So the command starts in the process group of the tests instead.
+    // `server_command` starts a new process group by default. As a group's leader, `setsid` would
+    // fork, and the node would not have the PID to which tests send signals. So the command
+    // starts in the process group of the tests instead.
     command.process_group(getpgrp().as_raw_nonzero().get());
-    // Erlang synchronizes all its schedulers whenever it loads a module, which is slow on a busy machine.
-    // So the node gets one scheduler of each kind, which is not bound to a CPU (`u`).
+    // Erlang synchronizes all its schedulers whenever it loads a module, which is slow on a busy
+    // machine. So the node gets one scheduler of each kind, which is not bound to a CPU (`u`).
     command.env("ERL_FLAGS", "+S 1 +SDcpu 1 +SDio 1").env("RABBITMQ_SCHEDULER_BIND_TYPE", "u");
     command
 }
 
-/// Writes the node's script and configuration files into `dir`. `settings` come last, so they override the defaults.
+/// Writes the node's script and configuration files into `dir`. `settings` come last, so they
+/// override the defaults.
 fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, settings: &[(&str, &str)]) {
     let name = dir.file_name().unwrap().to_str().unwrap().replace('.', "-");
     let environment = format!(

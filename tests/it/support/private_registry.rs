@@ -42,7 +42,8 @@ impl PrivateRegistry {
         self.port
     }
 
-    /// Returns the URL for a relay's configuration. `port` belongs to the registry or to a proxy in front of it.
+    /// Returns the URL for a relay's configuration. `port` belongs to the registry or to a proxy in
+    /// front of it.
     pub(crate) fn url(port: u16) -> String {
         format!("http://127.0.0.1:{port}{API_PATH}")
     }
@@ -56,8 +57,8 @@ impl PrivateRegistry {
     pub(crate) async fn register_with(&self, subject: &str, body: Value) -> u32 {
         let path = format!("{API_PATH}/subjects/{subject}/versions");
         let body = body.to_string();
-        // The first request can time out on a busy machine, and a retry that overlaps it gets a 500. Registering the same
-        // schema again returns the same ID.
+        // The first request can time out on a busy machine, and a retry that overlaps it gets
+        // a 500. Registering the same schema again returns the same ID.
         let post =
             async || http::post(self.port, &path, &body).await.filter(|(code, _)| *code != 500);
         let (code, answer) = wait_until("a registration", post).await;

@@ -1,12 +1,13 @@
 //! Runs the test functions that the `in_fast_suite!` macro registers for `make test`.
 //!
-//! A function that takes a PostgreSQL version ([`Server`]) or a [`RabbitVersion`] runs on the newest one, which is the
-//! only one that `make test` has. In a soak run (`make test-soak`), it runs on the oldest version too.
+//! A function that takes a PostgreSQL version ([`Server`]) or a [`RabbitVersion`] runs on the
+//! newest one, which is the only one that `make test` has. In a soak run (`make test-soak`), it
+//! runs on the oldest version too.
 
 use super::{RabbitVersion, Server, is_soak};
 
-/// A function that `in_fast_suite!` can register. `Signature` is a marker type for each kind of function, without which the
-/// blanket implementations below would overlap.
+/// A function that `in_fast_suite!` can register. `Signature` is a marker type for each kind of
+/// function, without which the blanket implementations below would overlap.
 pub(crate) trait QuickTest<Signature> {
     async fn run(self);
 }

@@ -1,7 +1,7 @@
 //! Gives a test its own RabbitMQ virtual host, and a user for the relay who may only publish there.
 //!
-//! Most tests use the *standard layout*: the direct exchange [`EXCHANGE`], and one queue for each aggregate type, which
-//! has that type as its name and routing key.
+//! Most tests use the *standard layout*: the direct exchange [`EXCHANGE`], and one queue for each
+//! aggregate type, which has that type as its name and routing key.
 
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -15,7 +15,8 @@ const PASSWORD: &str = "relay";
 /// The exchange of the standard layout.
 pub(crate) const EXCHANGE: &str = "events";
 
-/// The queues of the standard layout, which are named after the aggregate types that tests write by default.
+/// The queues of the standard layout, which are named after the aggregate types that tests write by
+/// default.
 const QUEUES: [&str; 3] = ["order", "payment", "shipment"];
 
 /// A queue's type, as in `x-queue-type`.
@@ -36,8 +37,8 @@ impl QueueKind {
     }
 }
 
-/// A fresh virtual host and its user. Dropping it deletes both from a shared node. A private node needs no cleanup,
-/// because all its data is discarded when it stops.
+/// A fresh virtual host and its user. Dropping it deletes both from a shared node. A private node
+/// needs no cleanup, because all its data is discarded when it stops.
 pub(crate) struct Rabbit {
     node: RabbitNode,
     /// Name of the virtual host and of the user.
@@ -45,7 +46,8 @@ pub(crate) struct Rabbit {
 }
 
 impl Rabbit {
-    /// Creates a virtual host on the shared node of `version`. `name_hint` becomes part of its unique name.
+    /// Creates a virtual host on the shared node of `version`. `name_hint` becomes part of its
+    /// unique name.
     pub(crate) fn create(version: RabbitVersion, name_hint: &str) -> Self {
         Self::create_on(&version.node(), name_hint)
     }
@@ -109,7 +111,8 @@ impl Rabbit {
         );
     }
 
-    /// Closes the relay's connections. The test's consumers log in as the administrator, so they stay connected.
+    /// Closes the relay's connections. The test's consumers log in as the administrator, so they
+    /// stay connected.
     pub(crate) fn close_connections(&self) {
         self.node.close_connections_of(&self.name);
     }
@@ -119,7 +122,8 @@ impl Rabbit {
         self.create_layout_of([kind; 3]);
     }
 
-    /// Creates the standard layout with a classic queue for orders, a quorum queue for payments and a stream for shipments.
+    /// Creates the standard layout with a classic queue for orders, a quorum queue for payments and
+    /// a stream for shipments.
     pub(crate) fn create_mixed_layout(&self) {
         self.create_layout_of([QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]);
     }
@@ -128,9 +132,10 @@ impl Rabbit {
     pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
-            // Tests fill a queue by setting a policy with `max-length` and `overflow: reject-publish`. A classic queue applies the new
-            // length first, and would drop its excess messages before the new `overflow` takes effect. It is therefore declared with
-            // `reject-publish` from the start.
+            // Tests fill a queue by setting a policy with `max-length` and `overflow:
+            // reject-publish`. A classic queue applies the new length first, and would
+            // drop its excess messages before the new `overflow` takes effect. It is therefore
+            // declared with `reject-publish` from the start.
             let arguments = match kind {
                 QueueKind::Classic => json!({"x-overflow": "reject-publish"}),
                 QueueKind::Quorum | QueueKind::Stream => json!({}),
@@ -174,7 +179,8 @@ impl Rabbit {
         self.node.management.delete(&path);
     }
 
-    /// Creates or replaces the policy `name`, which applies a `definition` such as `{"max-length": 10}` to matching queues.
+    /// Creates or replaces the policy `name`, which applies a `definition` such as `{"max-length":
+    /// 10}` to matching queues.
     pub(crate) fn set_policy(&self, name: &str, queue_pattern: &str, definition: Value) {
         let body =
             json!({"pattern": queue_pattern, "apply-to": "queues", "definition": definition});
@@ -185,7 +191,8 @@ impl Rabbit {
         self.node.management.delete(&["policies", &self.name, name]);
     }
 
-    /// Returns the current number of messages in `queue`. It runs `rabbitmqctl`, which takes almost a second.
+    /// Returns the current number of messages in `queue`. It runs `rabbitmqctl`, which takes almost
+    /// a second.
     pub(crate) fn depth(&self, queue: &str) -> usize {
         let list = ["list_queues", "-p", &self.name, "--no-table-headers", "name", "messages"];
         let printed = tokio::task::block_in_place(|| self.node.ctl(&list));
@@ -193,18 +200,21 @@ impl Rabbit {
         line.unwrap_or_else(|| panic!("no queue {queue}: {printed}")).trim().parse().unwrap()
     }
 
-    /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is not running.
+    /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is
+    /// not running.
     pub(crate) fn lose_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
         // `ra` is RabbitMQ's Raft library. The last argument is a timeout in milliseconds.
         self.eval(&format!("{{ok, _, _}} = ra:add_member({member}, {other}, 10000)."));
     }
 
-    /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured as RabbitMQ would.
+    /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured
+    /// as RabbitMQ would.
     pub(crate) fn regain_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
-        // `rabbit_misc:r` builds the queue's internal name. The new Raft server joins the cluster that is named after the original
-        // member, and runs `rabbit_fifo`, which is the state machine of quorum queues.
+        // `rabbit_misc:r` builds the queue's internal name. The new Raft server joins the cluster
+        // that is named after the original member, and runs `rabbit_fifo`, which is the
+        // state machine of quorum queues.
         let name = format!("rabbit_misc:r(<<\"{}\">>, queue, <<\"{queue}\">>)", self.name);
         self.eval(&format!(
             "Name = {name}, {{Cluster, _}} = {member}, Uid = ra:new_uid(<<\"other\">>),
@@ -216,7 +226,8 @@ impl Rabbit {
         ));
     }
 
-    /// Returns the Raft server IDs of the queue's original member and of the added one, as Erlang terms.
+    /// Returns the Raft server IDs of the queue's original member and of the added one, as Erlang
+    /// terms.
     fn raft_member_ids(&self, queue: &str) -> (String, String) {
         let member = |suffix| format!("{{'{}_{queue}{suffix}', node()}}", self.name);
         (member(""), member("_other"))
@@ -235,7 +246,8 @@ impl Rabbit {
 
     /// Prints each queue's state and message counts, to help diagnose a failed test.
     fn show_queues(&self) {
-        // The test may have stopped the broker. A second panic during unwinding would abort all other tests.
+        // The test may have stopped the broker. A second panic during unwinding would abort all
+        // other tests.
         let Some(queues) = self.node.management.try_get(&["queues", &self.name]) else { return };
         for queue in queues.as_array().into_iter().flatten() {
             let shown = ["name", "type", "state", "messages_ready", "messages_unacknowledged"]

@@ -1,4 +1,5 @@
-//! Defines the RabbitMQ message that a test's `RabbitReader` consumes, with accessors for assertions.
+//! Defines the RabbitMQ message that a test's `RabbitReader` consumes, with accessors for
+//! assertions.
 
 use lapin::BasicProperties;
 use lapin::message::Delivery;
@@ -7,8 +8,8 @@ use lapin::types::{AMQPValue, FieldTable};
 /// The headers that the broker adds to a message: its delivery counts and its stream offset.
 const BROKER_ADDED_HEADERS: [&str; 3] = ["x-delivery-count", "x-acquired-count", "x-stream-offset"];
 
-/// The `type` property of an end marker. The reader publishes such a message to a queue, and knows that it has read
-/// everything before it once the marker arrives.
+/// The `type` property of an end marker. The reader publishes such a message to a queue, and knows
+/// that it has read everything before it once the marker arrives.
 pub(super) const END_MARKER_TYPE: &str = "pgoutbox-tests-mark";
 
 /// One consumed message.
@@ -69,8 +70,8 @@ impl Message {
         }
     }
 
-    /// Returns the names and values of the publisher's headers, sorted by name. A null value is `None`, and any other value
-    /// that is not a string is given in its `Debug` format.
+    /// Returns the names and values of the publisher's headers, sorted by name. A null value is
+    /// `None`, and any other value that is not a string is given in its `Debug` format.
     pub(crate) fn headers(&self) -> Vec<(String, Option<Vec<u8>>)> {
         let fields = self.properties.headers().iter().flat_map(FieldTable::inner);
         fields

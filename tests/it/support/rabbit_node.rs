@@ -16,12 +16,14 @@ pub(crate) struct RabbitNode {
     pub(crate) management: Management,
     /// The wrapper script that runs a CLI tool, named by its first argument, against this node.
     pub(crate) script: PathBuf,
-    /// Whether the node is private. Its tools must then run as the operating system account that owns its files.
+    /// Whether the node is private. Its tools must then run as the operating system account that
+    /// owns its files.
     pub(crate) is_private: bool,
 }
 
 impl RabbitNode {
-    /// Returns an AMQP URL for this node. The arguments are percent-encoded, so they may contain any character.
+    /// Returns an AMQP URL for this node. The arguments are percent-encoded, so they may contain
+    /// any character.
     pub(crate) fn url(&self, user: &str, password: &str, vhost: &str) -> String {
         url(self.port, user, password, vhost)
     }
@@ -33,7 +35,8 @@ impl RabbitNode {
 
     /// Runs a shell command line that begins with `rabbitmqctl`, as an operator would.
     pub(crate) fn run_shell_line(&self, line: &str) {
-        // The shell function redirects `rabbitmqctl` to the wrapper script, which is passed as `$0`.
+        // The shell function redirects `rabbitmqctl` to the wrapper script, which is passed as
+        // `$0`.
         let script = format!("rabbitmqctl() {{ \"$0\" rabbitmqctl \"$@\"; }}\n{line}");
         run(Command::new("bash").arg("-c").arg(script).arg(&self.script));
     }
@@ -43,10 +46,11 @@ impl RabbitNode {
         self.ctl(&["close_all_user_connections", user, "maintenance"]);
     }
 
-    /// Raises or clears the memory alarm. During the alarm, the broker sends `connection.blocked` and reads from no
-    /// publisher.
+    /// Raises or clears the memory alarm. During the alarm, the broker sends `connection.blocked`
+    /// and reads from no publisher.
     pub(crate) fn set_memory_alarm(&self, on: bool) {
-        // The watermark is the fraction of the machine's memory above which the alarm is raised. Any node exceeds the first value.
+        // The watermark is the fraction of the machine's memory above which the alarm is raised.
+        // Any node exceeds the first value.
         let watermark = if on { "0.000001" } else { "0.6" };
         self.ctl(&["set_vm_memory_high_watermark", watermark]);
     }

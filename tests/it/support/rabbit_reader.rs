@@ -1,8 +1,8 @@
 //! Consumes RabbitMQ queues, each in order, so that tests can check what a relay has delivered.
 //!
-//! To find the end of a queue, the reader publishes an *end marker*, an empty message with a unique ID, and reads until
-//! that arrives. Tests never see the markers. A stream's message count could not replace them, because the broker takes it
-//! from statistics that are several seconds old.
+//! To find the end of a queue, the reader publishes an *end marker*, an empty message with a unique
+//! ID, and reads until that arrives. Tests never see the markers. A stream's message count could
+//! not replace them, because the broker takes it from statistics that are several seconds old.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -30,8 +30,8 @@ const PREFETCH: u16 = 1000;
 /// How long one attempt to connect and subscribe may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A reader of a stream reconnects after this long without a message, because RabbitMQ 3.10 can forget a consumer that
-/// subscribed while the stream was starting.
+/// A reader of a stream reconnects after this long without a message, because RabbitMQ 3.10 can
+/// forget a consumer that subscribed while the stream was starting.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// AMQP's reply code for a normal close.
@@ -39,17 +39,20 @@ const REPLY_SUCCESS: u16 = 200;
 
 const PERSISTENT_DELIVERY_MODE: u8 = 2;
 
-/// Reads queues from their beginning. It acknowledges each message, which removes it unless the queue is a stream.
+/// Reads queues from their beginning. It acknowledges each message, which removes it unless the
+/// queue is a stream.
 ///
-/// The reader reconnects automatically after an outage. The broker then redelivers the unacknowledged messages, which
-/// is harmless because they look like any other identical duplicate.
+/// The reader reconnects automatically after an outage. The broker then redelivers the
+/// unacknowledged messages, which is harmless because they look like any other identical duplicate.
 pub(crate) struct RabbitReader {
     url: String,
     queues: Vec<QueueCursor>,
-    /// Consumes the classic and quorum queues, and publishes the end markers. It is `None` while disconnected.
+    /// Consumes the classic and quorum queues, and publishes the end markers. It is `None` while
+    /// disconnected.
     queue_subscription: Option<Subscription>,
-    /// Consumes the streams. They have their own connection, because it is replaced whenever it is idle. Replacing a live
-    /// consumer of a queue would change the order: the new one gets later messages before the old one's are requeued.
+    /// Consumes the streams. They have their own connection, because it is replaced whenever it is
+    /// idle. Replacing a live consumer of a queue would change the order: the new one gets
+    /// later messages before the old one's are requeued.
     stream_subscription: Option<Subscription>,
     inbox: Arc<Inbox>,
     messages: Vec<Message>,
@@ -87,7 +90,8 @@ impl Subscription {
     }
 
     async fn close(self) {
-        // The timeout is short, because an unavailable broker does not respond, and has lost the connection anyway.
+        // The timeout is short, because an unavailable broker does not respond, and has lost the
+        // connection anyway.
         let close = self.connection.close(REPLY_SUCCESS, "the test is over".into());
         let _closed = timeout(CONNECT_TIMEOUT / 5, close).await;
     }
@@ -122,7 +126,8 @@ impl RabbitReader {
         self.queues.iter().any(|cursor| cursor.queue == queue)
     }
 
-    /// Reads until the messages so far meet `condition`, and returns them. `what` describes the wait if it times out.
+    /// Reads until the messages so far meet `condition`, and returns them. `what` describes the
+    /// wait if it times out.
     pub(crate) async fn read_until(
         &mut self,
         what: &str,
@@ -158,8 +163,9 @@ impl RabbitReader {
         &self.messages
     }
 
-    /// Returns how many queues have not been read to their end, or `None` if the broker is unavailable.
-    /// Publishes the end marker to each queue that still needs it, and records that in `queues_with_marker`.
+    /// Returns how many queues have not been read to their end, or `None` if the broker is
+    /// unavailable. Publishes the end marker to each queue that still needs it, and records
+    /// that in `queues_with_marker`.
     async fn count_unfinished_queues(
         &self,
         marker_id: &str,
@@ -186,8 +192,8 @@ impl RabbitReader {
         &self.messages
     }
 
-    /// Closes the connection, so that another reader receives all later messages. A reader that is merely dropped may
-    /// consume a few more.
+    /// Closes the connection, so that another reader receives all later messages. A reader that is
+    /// merely dropped may consume a few more.
     pub(crate) async fn close(self) {
         for subscription in
             [self.queue_subscription, self.stream_subscription].into_iter().flatten()
@@ -213,7 +219,8 @@ impl RabbitReader {
         }
 
         if let Err(error) = self.connect().await {
-            // The next poll retries, and the caller's wait times out if the broker stays unavailable.
+            // The next poll retries, and the caller's wait times out if the broker stays
+            // unavailable.
             eprintln!("reader: {error}");
         }
     }
@@ -224,7 +231,8 @@ impl RabbitReader {
             let cursor =
                 self.queues.iter_mut().find(|cursor| cursor.queue == message.queue).unwrap();
             if let Some(offset) = message.offset {
-                // A replaced consumer and its successor can both deliver an offset, which the stream has only once.
+                // A replaced consumer and its successor can both deliver an offset, which the
+                // stream has only once.
                 if cursor.next_stream_offset.is_some_and(|next| offset < next) {
                     continue;
                 }
@@ -238,8 +246,8 @@ impl RabbitReader {
         }
     }
 
-    /// Opens the subscriptions that are missing. Messages that arrive during a failed attempt stay in the inbox, because they
-    /// have been acknowledged.
+    /// Opens the subscriptions that are missing. Messages that arrive during a failed attempt stay
+    /// in the inbox, because they have been acknowledged.
     async fn connect(&mut self) -> Result<(), String> {
         let (streams, queues): (Vec<_>, Vec<_>) = self.queues.iter().partition(|it| it.is_stream());
         if self.queue_subscription.is_none() {
@@ -306,8 +314,9 @@ async fn publish_end_marker(
     Ok(confirm.await?.is_ack())
 }
 
-/// Puts the messages of one queue in the inbox. lapin calls `on_new_delivery` in the order of the messages, but may run the returned
-/// futures in any order. The call itself therefore stores the message, and the future only acknowledges it.
+/// Puts the messages of one queue in the inbox. lapin calls `on_new_delivery` in the order of the
+/// messages, but may run the returned futures in any order. The call itself therefore stores the
+/// message, and the future only acknowledges it.
 struct Collector {
     queue: String,
     inbox: Arc<Inbox>,

@@ -1,4 +1,5 @@
-//! Consumes every record of a test's Kafka topics, so that the test can check what a relay has delivered.
+//! Consumes every record of a test's Kafka topics, so that the test can check what a relay has
+//! delivered.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -18,7 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for new partitions. Each check fetches the metadata of all tests' topics.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One consumed record. A null key, value or header value is `None`, which distinguishes it from an empty one.
+/// One consumed record. A null key, value or header value is `None`, which distinguishes it from an
+/// empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) topic: String,
@@ -44,8 +46,8 @@ impl Record {
     }
 }
 
-/// Returns the values that a deduplicating consumer sees: the text of the first record with each `id` header.
-/// The order is meaningful only within one partition.
+/// Returns the values that a deduplicating consumer sees: the text of the first record with each
+/// `id` header. The order is meaningful only within one partition.
 pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
     let mut seen = HashSet::new();
     records
@@ -55,13 +57,15 @@ pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
         .collect()
 }
 
-/// Reads all topics whose names have a given prefix from their beginning, including those that are created later.
+/// Reads all topics whose names have a given prefix from their beginning, including those that are
+/// created later.
 ///
 /// Reading blocks the test's thread, but the tasks that the test has spawned keep running.
 pub(crate) struct Reader {
     config: ClientConfig,
     consumer: BaseConsumer,
-    /// A separate client for end offsets. On `consumer`, each such request would wait half a second behind a fetch.
+    /// A separate client for end offsets. On `consumer`, each such request would wait half a
+    /// second behind a fetch.
     watermark_client: BaseConsumer,
     prefix: String,
     /// The next offset to read, by topic and partition.
@@ -76,7 +80,8 @@ impl Reader {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", topics.brokers())
-            // librdkafka requires a group ID, but the reader assigns its partitions itself and joins no group.
+            // librdkafka requires a group ID, but the reader assigns its partitions itself and
+            // joins no group.
             .set("group.id", "pgoutbox-tests")
             .set("enable.auto.commit", "false")
             .set("isolation.level", "read_committed")
@@ -103,8 +108,9 @@ impl Reader {
         what: &str,
         mut done: impl FnMut(&[Record]) -> bool,
     ) -> &[Record] {
-        // `next_pause_for_progress` takes a measure of progress, here the number of records, and returns how long to wait next.
-        // It panics once that measure has stayed the same for too long.
+        // `next_pause_for_progress` takes a measure of progress, here the number of records, and
+        // returns how long to wait next. It panics once that measure has stayed the same
+        // for too long.
         let mut timer = WaitTimer::new(what);
         while !done(&self.records) {
             let poll_timeout = timer.next_pause_for_progress(self.records.len());
@@ -126,8 +132,9 @@ impl Reader {
         self.read_until(&what, |records| records.len() >= count)
     }
 
-    /// Reads up to the current end of every partition, and returns all records so far. This does not support Kafka
-    /// transactions: it would wait in vain for the offset of a commit marker at the end of a partition.
+    /// Reads up to the current end of every partition, and returns all records so far. This does
+    /// not support Kafka transactions: it would wait in vain for the offset of a commit marker
+    /// at the end of a partition.
     pub(crate) fn read_to_end(&mut self) -> &[Record] {
         let mut timer = WaitTimer::new("the ends of the topics");
         // A broker that has just restarted may not know its end offsets yet, so errors are retried.
@@ -151,7 +158,8 @@ impl Reader {
         &self.records
     }
 
-    /// Removes and returns the records read so far, for callers that read too many to keep in memory.
+    /// Removes and returns the records read so far, for callers that read too many to keep in
+    /// memory.
     pub(crate) fn take(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.records)
     }
@@ -171,7 +179,8 @@ impl Reader {
                     .insert((record.topic.clone(), record.partition), record.offset + 1);
                 self.records.push(record);
             }
-            // librdkafka retries automatically, and the caller's wait times out if that does not help.
+            // librdkafka retries automatically, and the caller's wait times out if that does not
+            // help.
             Err(error) => eprintln!("reader: {error}"),
         }
     }
@@ -181,7 +190,8 @@ impl Reader {
         let all_topics = None;
         let metadata =
             self.consumer.fetch_metadata(all_topics, REQUEST_TIMEOUT).inspect_err(|_| {
-                // The clients are replaced, because one that has received an empty broker list never recovers.
+                // The clients are replaced, because one that has received an empty broker list
+                // never recovers.
                 self.consumer = self.config.create().unwrap();
                 self.watermark_client = self.config.create().unwrap();
             })?;
@@ -192,7 +202,8 @@ impl Reader {
             }
         }
 
-        // The assignment is incomplete if there are new partitions, or if the consumer was replaced.
+        // The assignment is incomplete if there are new partitions, or if the consumer was
+        // replaced.
         if self.consumer.assignment()?.count() < self.next_offsets.len() {
             let mut list = TopicPartitionList::new();
             for ((topic, partition), next) in &self.next_offsets {

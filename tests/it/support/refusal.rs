@@ -14,7 +14,8 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error line.
+    /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error
+    /// line.
     pub(crate) async fn from_run(settings: &Settings, arguments: &[&str]) -> Self {
         let mut relay = Relay::start_with(settings, arguments, /* environment */ &[]);
         let status = relay.wait_exit().await;
@@ -43,7 +44,8 @@ impl Refusal {
     }
 }
 
-/// Returns the parts of `fix` between backticks: the commands, statements and settings that an operator would copy.
+/// Returns the parts of `fix` between backticks: the commands, statements and settings that an
+/// operator would copy.
 pub(crate) fn code_spans(fix: &str) -> Vec<String> {
     fix.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

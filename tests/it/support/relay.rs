@@ -1,6 +1,8 @@
-//! Runs the real `pgoutbox` binary for tests, and observes it as a user would: through its output and HTTP endpoint.
+//! Runs the real `pgoutbox` binary for tests, and observes it as a user would: through its output
+//! and HTTP endpoint.
 //!
-//! A wait fails immediately if the process exits first. When a test fails, the relay's log is printed and saved.
+//! A wait fails immediately if the process exits first. When a test fails, the relay's log is
+//! printed and saved.
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read};
@@ -54,7 +56,8 @@ impl Relay {
         Self::spawn(command, settings.http_port(), Some(file))
     }
 
-    /// Like [`Self::start`], but appends the relay's command line to `launcher`, which must run it in the same process.
+    /// Like [`Self::start`], but appends the relay's command line to `launcher`, which must run it
+    /// in the same process.
     pub(crate) fn start_with_launcher(settings: &Settings, launcher: Command) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.binary.command_with_launcher(launcher, &["run"]);
@@ -77,17 +80,20 @@ impl Relay {
         Self::spawn(command, NO_HTTP_PORT, Some(file))
     }
 
-    /// Starts a shell command line as a user would type it, without generating a configuration file.
+    /// Starts a shell command line as a user would type it, without generating a configuration
+    /// file.
     pub(crate) fn start_in_shell(line: &str) -> Self {
         let mut command = shell_command(line);
         command.stdin(Stdio::null());
         Self::spawn(command, NO_HTTP_PORT, /* file */ None)
     }
 
-    /// Starts a shell command line on a pseudo-terminal, which `script` provides, and types `answer` into it.
+    /// Starts a shell command line on a pseudo-terminal, which `script` provides, and types
+    /// `answer` into it.
     pub(crate) fn start_on_terminal(line: &str, answer: &str) -> Self {
         // A test suite that runs in the background ignores SIGINT, and its children inherit that.
-        // `shell_command` puts `env` in front of this line, and the `env` option `--default-signal` restores the handling of SIGINT.
+        // `shell_command` puts `env` in front of this line, and the `env` option `--default-signal`
+        // restores the handling of SIGINT.
         let mut command =
             shell_command(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
         command.stdin(Stdio::piped());
@@ -130,18 +136,20 @@ impl Relay {
         file.command(command).args(arguments).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// Runs `pgoutbox COMMAND WORDS -c FILE` to completion, for commands with subcommands, such as `parked list`.
+    /// Runs `pgoutbox COMMAND WORDS -c FILE` to completion, for commands with subcommands, such as
+    /// `parked list`.
     pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         let mut process = file.binary.command(&[&[command], words].concat());
         process.envs(settings.environment.clone()).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration `settings`.
-    /// Asserts that it succeeds, and returns its standard output followed by its standard error.
+    /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration
+    /// `settings`. Asserts that it succeeds, and returns its standard output followed by its
+    /// standard error.
     pub(crate) fn run_command_line(settings: &Settings, line: &str) -> String {
-        // The line has the form `pgoutbox COMMAND [-c FILE] ARGUMENTS`. The program's name and `-c FILE` are left out, because
-        // `settings` determines the executable and the file.
+        // The line has the form `pgoutbox COMMAND [-c FILE] ARGUMENTS`. The program's name and `-c
+        // FILE` are left out, because `settings` determines the executable and the file.
         let words = line.split_whitespace().skip(1).collect::<Vec<_>>();
         let (command, arguments) = words.split_first().expect("a command");
         let arguments =
@@ -172,7 +180,8 @@ impl Relay {
     /// The events that a stdout sink has printed so far.
     pub(crate) fn printed(&self) -> Vec<Value> {
         let lines = self.lines.lock().unwrap();
-        // The sink prints each event as a JSON object whose first member is `id`, which tells it apart from a log line.
+        // The sink prints each event as a JSON object whose first member is `id`, which tells it
+        // apart from a log line.
         let events = lines.iter().filter(|line| line.starts_with("{\"id\":"));
         events.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -204,7 +213,8 @@ impl Relay {
         .await
     }
 
-    /// Requests `path` from the HTTP endpoint. Returns the status code and the body, or `None` if there is no response.
+    /// Requests `path` from the HTTP endpoint. Returns the status code and the body, or `None` if
+    /// there is no response.
     pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
         http::get(self.port, path).await
     }
@@ -224,7 +234,8 @@ impl Relay {
         self.wait_status(&format!("state `{state}`"), |status| status["state"] == state).await;
     }
 
-    /// Waits until `/status` meets `condition`, and returns it. `what` describes the wait if it times out.
+    /// Waits until `/status` meets `condition`, and returns it. `what` describes the wait if it
+    /// times out.
     pub(crate) async fn wait_status(
         &mut self,
         what: &str,
@@ -244,26 +255,27 @@ impl Relay {
         .await
     }
 
-    /// Returns the sum of a metric's series that have all of `labels`, each written as `name="value"`.
-    /// Returns `None` if no series matches or the request fails.
+    /// Returns the sum of a metric's series that have all of `labels`, each written as
+    /// `name="value"`. Returns `None` if no series matches or the request fails.
     pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
         let (_code, body) = self.get("/metrics").await?;
         sum_samples(&body, name, labels)
     }
 
-    /// Like [`Self::metric`], but returns 0 if no series matches, because a counter has no sample until its first increment.
-    /// A failed request fails the test.
+    /// Like [`Self::metric`], but returns 0 if no series matches, because a counter has no sample
+    /// until its first increment. A failed request fails the test.
     pub(crate) async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
         let (code, body) = self.get("/metrics").await.expect("the metrics request failed");
         assert_eq!(code, 200, "{body}");
         sum_samples(&body, name, labels).unwrap_or(0.0)
     }
 
-    /// Returns the peak resident memory in bytes. It excludes file-backed pages, because an unoptimized executable has many
-    /// of them and the kernel can reclaim them.
+    /// Returns the peak resident memory in bytes. It excludes file-backed pages, because an
+    /// unoptimized executable has many of them and the kernel can reclaim them.
     pub(crate) fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
-        // A line looks like `VmHWM: 1234 kB`. `VmHWM` is the peak resident size, and `RssFile` the current size of file-backed pages.
+        // A line looks like `VmHWM: 1234 kB`. `VmHWM` is the peak resident size, and `RssFile` the
+        // current size of file-backed pages.
         let bytes = |name: &str| {
             let line = status.lines().find(|line| line.starts_with(name)).unwrap();
             line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
@@ -282,7 +294,8 @@ impl Relay {
         self.file.as_ref().unwrap().binary.configure(&settings.text());
     }
 
-    /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved the endpoint.
+    /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved
+    /// the endpoint.
     pub(crate) fn use_http_port_of(&mut self, settings: &Settings) {
         self.port = settings.http_port();
     }
@@ -313,8 +326,8 @@ impl Relay {
         self.process.wait().await
     }
 
-    /// Calls `probe` until it returns `Ok`. Its `Err` describes the progress so far, and the wait times out once that stops
-    /// changing. Panics immediately if the process exits first.
+    /// Calls `probe` until it returns `Ok`. Its `Err` describes the progress so far, and the wait
+    /// times out once that stops changing. Panics immediately if the process exits first.
     async fn wait<T, S: PartialEq + Debug>(
         &mut self,
         what: &str,
@@ -323,7 +336,8 @@ impl Relay {
         let process = &mut self.process;
         let collectors = &self.collectors;
         wait_while_progressing(what, async || {
-            // The awaited line may be the process's last, so an exit counts only if the probe has seen all of the output.
+            // The awaited line may be the process's last, so an exit counts only if the probe has
+            // seen all of the output.
             let is_output_complete = collectors.iter().all(JoinHandle::is_finished);
             let value = probe().await;
             if value.is_err()
@@ -360,8 +374,8 @@ fn spawn_line_collector(stream: impl Read + Send + 'static, lines: &Lines) -> Jo
     })
 }
 
-/// Returns a command that runs `line` in a shell, with the built `pgoutbox` on the `PATH`. The line is passed to `env`, so
-/// it may begin with variable assignments.
+/// Returns a command that runs `line` in a shell, with the built `pgoutbox` on the `PATH`. The line
+/// is passed to `env`, so it may begin with variable assignments.
 fn shell_command(line: &str) -> Command {
     let folder = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap();
     let mut command = Command::new("sh");
@@ -375,10 +389,12 @@ fn combined_output(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
-/// A temporary configuration file, with the program and the environment variables of the commands that use it.
+/// A temporary configuration file, with the program and the environment variables of the commands
+/// that use it.
 struct ConfigFile {
     _dir: TempDir,
-    /// The paths of the executable and of the configuration file. `Binary::configure` writes that file.
+    /// The paths of the executable and of the configuration file. `Binary::configure` writes that
+    /// file.
     binary: Binary,
     environment: Vec<(&'static str, String)>,
 }
@@ -390,7 +406,8 @@ impl ConfigFile {
             Binary { program: settings.program.clone(), config: dir.path().join("relay.yaml") };
         binary.configure(&settings.text());
         let sabotage = settings.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault));
-        // This variable limits the relay's backoff between retries, so that a test does not have to wait as long.
+        // This variable limits the relay's backoff between retries, so that a test does not have to
+        // wait as long.
         let max_wait = settings.has_short_waits.then_some(("PGOUTBOX_MAX_WAIT_MS", "3000"));
         let switches = sabotage.into_iter().chain(max_wait);
         let mut environment: Vec<_> =
@@ -407,7 +424,8 @@ impl ConfigFile {
     }
 }
 
-/// Sums the samples of the metric `name` that have all of `labels`. `body` is in Prometheus's text format.
+/// Sums the samples of the metric `name` that have all of `labels`. `body` is in Prometheus's text
+/// format.
 fn sum_samples(body: &str, name: &str, labels: &[&str]) -> Option<f64> {
     let value = |line: &str| -> Option<f64> {
         let rest = line.strip_prefix(name)?;

@@ -1,7 +1,9 @@
-//! Locates the servers that all tests share, and the programs with which a test starts servers of its own.
+//! Locates the servers that all tests share, and the programs with which a test starts servers of
+//! its own.
 //!
-//! The script `dev/services` installs them, and `dev/services env` prints the environment variables that are read here.
-//! The variables with a server's address are set only while that server runs, and are read with `address(service, variable)`.
+//! The script `dev/services` installs them, and `dev/services env` prints the environment variables
+//! that are read here. The variables with a server's address are set only while that server runs,
+//! and are read with `address(service, variable)`.
 
 use std::env;
 use std::path::PathBuf;
@@ -24,8 +26,8 @@ pub(crate) enum Server {
 impl Server {
     pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
-    /// Returns the major version. That of `Newest` varies, because `dev/services` falls back to the Linux distribution's PostgreSQL if it
-    /// cannot download the intended release.
+    /// Returns the major version. That of `Newest` varies, because `dev/services` falls back to the
+    /// Linux distribution's PostgreSQL if it cannot download the intended release.
     pub(crate) fn major(self) -> u8 {
         match self {
             Self::Oldest => 15,
@@ -51,7 +53,8 @@ impl Server {
     }
 }
 
-/// Returns a command for a PostgreSQL client program, such as `psql`, that works with a server of any version.
+/// Returns a command for a PostgreSQL client program, such as `psql`, that works with a server of
+/// any version.
 pub(crate) fn postgres_client(program: &str) -> Command {
     Command::new(Server::Newest.programs().join(program))
 }
@@ -74,7 +77,8 @@ impl RabbitVersion {
             port: self.port("URL"),
             tls_port: self.port("TLS_URL"),
             management: Management::new(self.port("MANAGEMENT_URL")),
-            // The variable holds the path of the wrapper script that runs CLI tools against this node.
+            // The variable holds the path of the wrapper script that runs CLI tools against this
+            // node.
             script: address("rabbitmq", &self.variable_name("NODE")).into(),
             is_private: false,
         }
@@ -85,7 +89,8 @@ impl RabbitVersion {
         required_env_var(&self.variable_name("HOME")).into()
     }
 
-    /// Returns the PostgreSQL version to pair with this one, so that two runs cover both versions of both servers.
+    /// Returns the PostgreSQL version to pair with this one, so that two runs cover both versions
+    /// of both servers.
     pub(crate) fn postgres(self) -> Server {
         match self {
             Self::Oldest => Server::Oldest,
@@ -108,7 +113,8 @@ impl RabbitVersion {
     }
 }
 
-/// Returns the port of the Erlang port mapper (epmd), through which RabbitMQ's CLI tools find a node.
+/// Returns the port of the Erlang port mapper (epmd), through which RabbitMQ's CLI tools find a
+/// node.
 pub(crate) fn rabbit_port_mapper() -> u16 {
     address("rabbitmq", "AMQP_EPMD_PORT").parse().unwrap()
 }
@@ -153,7 +159,8 @@ pub(crate) fn kafka_libraries() -> String {
     required_env_var("KAFKA_LIBS")
 }
 
-/// Returns the path of the Java argument file (`@file`) with Kafka's class path and the JVM options for a fast start.
+/// Returns the path of the Java argument file (`@file`) with Kafka's class path and the JVM options
+/// for a fast start.
 pub(crate) fn kafka_arguments() -> String {
     required_env_var("KAFKA_ARGUMENTS")
 }

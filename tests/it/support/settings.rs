@@ -28,8 +28,9 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, under the test's topic prefix.
-    /// It logs in as the database's relay role, which owns nothing. The slot and publication have the database's name.
+    /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, under
+    /// the test's topic prefix. It logs in as the database's relay role, which owns nothing.
+    /// The slot and publication have the database's name.
     pub(crate) fn new(database: &Database, topics: &Topics) -> Self {
         let brokers: Vec<&str> = topics.brokers().split(',').collect();
         Self::from(json!({
@@ -46,8 +47,8 @@ impl Settings {
         }))
     }
 
-    /// Like [`Self::new`], but delivers to RabbitMQ, with the aggregate type as the routing key. [`Rabbit::create_layout`] creates the
-    /// exchange and a queue for each type.
+    /// Like [`Self::new`], but delivers to RabbitMQ, with the aggregate type as the routing key.
+    /// [`Rabbit::create_layout`] creates the exchange and a queue for each type.
     pub(crate) fn rabbit(database: &Database, rabbit: &Rabbit) -> Self {
         Self::from(json!({
             "name": "orders",
@@ -79,7 +80,8 @@ impl Settings {
         }))
     }
 
-    /// Configures only the database URL and a free HTTP port, and leaves everything else at its default.
+    /// Configures only the database URL and a free HTTP port, and leaves everything else at its
+    /// default.
     pub(crate) fn bare(database: &Database) -> Self {
         Self::from(json!({
             "source": {"postgres": {"url": database.relay_url()}},
@@ -87,7 +89,8 @@ impl Settings {
         }))
     }
 
-    /// Sets the key at a dotted path, such as `source.postgres.window`. A number indexes an array, as in `routes.0.topic`.
+    /// Sets the key at a dotted path, such as `source.postgres.window`. A number indexes an array,
+    /// as in `routes.0.topic`.
     #[must_use]
     pub(crate) fn with(mut self, path: &str, value: impl Into<Value>) -> Self {
         let mut target = &mut self.file;
@@ -101,8 +104,8 @@ impl Settings {
         self
     }
 
-    /// Makes the relay halt on a rejected or unmatched event instead of parking it. The confirmed position then stays before
-    /// that event until an operator intervenes.
+    /// Makes the relay halt on a rejected or unmatched event instead of parking it. The confirmed
+    /// position then stays before that event until an operator intervenes.
     #[must_use]
     pub(crate) fn halting(mut self) -> Self {
         let routes =
@@ -113,8 +116,9 @@ impl Settings {
         self.with("on_unmatched", "halt")
     }
 
-    /// Limits the relay's backoff to 3 s, and parks held events after 1 s. Do not use this in a test of `parked retry`,
-    /// because the automatic retry would make the test pass even if that command did nothing.
+    /// Limits the relay's backoff to 3 s, and parks held events after 1 s. Do not use this in a
+    /// test of `parked retry`, because the automatic retry would make the test pass even if
+    /// that command did nothing.
     #[must_use]
     pub(crate) fn with_short_waits(self) -> Self {
         Self { has_short_waits: true, ..self }
@@ -126,13 +130,15 @@ impl Settings {
         self
     }
 
-    /// Makes each Kafka sink retire (forget) its topics every second, as if they had long been idle, unless they have events in flight.
+    /// Makes each Kafka sink retire (forget) its topics every second, as if they had long been
+    /// idle, unless they have events in flight.
     pub(crate) fn with_eager_topic_retirement(mut self) -> Self {
         self.environment.push(("PGOUTBOX_RETIRE_TOPICS", "1".to_owned()));
         self
     }
 
-    /// Sets a librdkafka property of the sink `events`. [`Self::with`] cannot, because the property names contain dots.
+    /// Sets a librdkafka property of the sink `events`. [`Self::with`] cannot, because the property
+    /// names contain dots.
     #[must_use]
     pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {
         self.file["sinks"]["events"]["kafka"]["properties"][name] = value.into();
@@ -145,10 +151,12 @@ impl Settings {
         self.with("http.listen", format!("127.0.0.1:{}", free_port()))
     }
 
-    /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an ordinary relay.
+    /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an
+    /// ordinary relay.
     #[must_use]
     pub(crate) fn with_shards(self, count: u16) -> Self {
-        // Each shard listens on the configured port plus its index. `free_ports` returns the first of `count` consecutive ports.
+        // Each shard listens on the configured port plus its index. `free_ports` returns the first
+        // of `count` consecutive ports.
         let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
         if count == 1 { this } else { this.with("source.postgres.shard.of", count) }
     }
@@ -175,7 +183,8 @@ impl Settings {
 
 impl From<Value> for Settings {
     fn from(file: Value) -> Self {
-        // `TEST_BIN` lets the tests run another build, such as one for a different CPU architecture.
+        // `TEST_BIN` lets the tests run another build, such as one for a different CPU
+        // architecture.
         let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
         Self {
             file,

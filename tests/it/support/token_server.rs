@@ -1,7 +1,7 @@
 //! An OAuth 2.0 token endpoint for the tests of Kafka's OAUTHBEARER login.
 //!
-//! It issues signed JWTs to the client `relay` with the secret `hush hush`, through the client credentials grant
-//! (RFC 6749, section 4.4).
+//! It issues signed JWTs to the client `relay` with the secret `hush hush`, through the client
+//! credentials grant (RFC 6749, section 4.4).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -62,7 +62,8 @@ impl TokenServer {
 
     /// Returns the JSON Web Key Set (RFC 7517) with which a broker can verify the tokens.
     pub(crate) fn keys(&self) -> Value {
-        // The public key is an uncompressed curve point: a tag byte, and then 32 bytes each for x and y.
+        // The public key is an uncompressed curve point: a tag byte, and then 32 bytes each for x
+        // and y.
         let (x, y) = self.signer.key.public_key().as_ref()[1..].split_at(32);
         let [x, y] = [x, y].map(|part| URL_SAFE_NO_PAD.encode(part));
         let key = json!({"kty": "EC", "crv": "P-256", "kid": "k", "alg": "ES256", "use": "sig", "x": x, "y": y});
@@ -74,7 +75,8 @@ impl TokenServer {
         self.signer.issued_count.load(Ordering::SeqCst)
     }
 
-    /// Signs a token for `audience` without an HTTP request. It is valid for an hour, so that a test never has to renew it.
+    /// Signs a token for `audience` without an HTTP request. It is valid for an hour, so that a
+    /// test never has to renew it.
     pub(crate) fn token(&self, audience: &str) -> String {
         self.signer.token(audience, Duration::from_secs(3600))
     }

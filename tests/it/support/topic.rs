@@ -1,6 +1,7 @@
 //! Creates and alters a test's Kafka topics through the admin API.
 //!
-//! Each test has a unique prefix for its topic names. Methods identify a topic by the `suffix` that follows the prefix.
+//! Each test has a unique prefix for its topic names. Methods identify a topic by the `suffix` that
+//! follows the prefix.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request may take that is repeated while waiting for a change.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The topics of one test. They are not deleted afterwards, because the brokers are discarded with all their data.
+/// The topics of one test. They are not deleted afterwards, because the brokers are discarded with
+/// all their data.
 pub(crate) struct Topics {
     brokers: String,
     prefix: String,
@@ -54,12 +56,14 @@ impl Topics {
         format!("{}{suffix}", self.prefix)
     }
 
-    /// Creates a new admin client, because a reused one might still send its requests to a broker that was killed.
+    /// Creates a new admin client, because a reused one might still send its requests to a broker
+    /// that was killed.
     pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         ClientConfig::new().set("bootstrap.servers", &self.brokers).create().unwrap()
     }
 
-    /// Creates a topic with the settings in `config`, and waits until it appears in a broker's metadata.
+    /// Creates a topic with the settings in `config`, and waits until it appears in a broker's
+    /// metadata.
     pub(crate) async fn create(
         &self,
         suffix: &str,
@@ -77,12 +81,14 @@ impl Topics {
         let admin = self.admin();
         let results = admin.create_topics([&topic], &admin_options()).await.unwrap();
         for result in results {
-            // The broker that all tests share creates a topic on its first use, so a running client may have caused that already.
+            // The broker that all tests share creates a topic on its first use, so a running client
+            // may have caused that already.
             let already_exists = matches!(&result, Err((_, RDKafkaErrorCode::TopicAlreadyExists)));
             assert!(already_exists || result.is_ok(), "{result:?}");
         }
 
-        // On a busy machine, a broker can take half a minute to learn of a topic that the controller has created.
+        // On a busy machine, a broker can take half a minute to learn of a topic that the
+        // controller has created.
         wait_until_blocking("a topic to be known", || {
             let found = admin.inner().fetch_metadata(Some(&name), POLL_TIMEOUT);
             let has_partitions =
@@ -107,7 +113,8 @@ impl Topics {
         self.create_on(suffix, &[&[1], &[2]]).await;
     }
 
-    /// Creates a topic with an explicit assignment: `replicas` lists the node IDs of each partition.
+    /// Creates a topic with an explicit assignment: `replicas` lists the node IDs of each
+    /// partition.
     pub(crate) async fn create_on(&self, suffix: &str, replicas: &[&[i32]]) {
         let name = self.name(suffix);
         let partitions = replicas.len().try_into().unwrap();
@@ -128,7 +135,8 @@ impl Topics {
         }
     }
 
-    /// Replaces all settings of a topic that are not defaults, and waits until a broker reports the new ones.
+    /// Replaces all settings of a topic that are not defaults, and waits until a broker reports the
+    /// new ones.
     pub(crate) async fn configure(&self, suffix: &str, config: &[(&str, &str)]) {
         let name = self.name(suffix);
         let mut change = AlterConfig::new(ResourceSpecifier::Topic(&name));

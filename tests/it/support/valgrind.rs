@@ -1,6 +1,7 @@
 //! Runs the relay under valgrind, which finds invalid memory accesses and leaks in its C code.
 //!
-//! The relay has jemalloc linked in. Valgrind must replace that allocator, or it would not know where any block ends.
+//! The relay has jemalloc linked in. Valgrind must replace that allocator, or it would not know
+//! where any block ends.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +16,8 @@ const OPTIONS: [&str; 8] = [
     "--soname-synonyms=somalloc=NONE",
     // Valgrind runs one thread at a time, and would otherwise let a busy one starve the others.
     "--fair-sched=yes",
-    // Tracking uninitialized bits is slow, and raises false alarms in optimized and cryptographic code.
+    // Tracking uninitialized bits is slow, and raises false alarms in optimized and cryptographic
+    // code.
     "--undef-value-errors=no",
     "--leak-check=full",
     "--show-leak-kinds=definite",
@@ -68,7 +70,8 @@ impl RelayUnderValgrind {
     }
 }
 
-/// Reads the first number of the line `total heap usage: 1,234 allocs, ...`, if valgrind's `report` has it.
+/// Reads the first number of the line `total heap usage: 1,234 allocs, ...`, if valgrind's `report`
+/// has it.
 fn allocation_count(report: &str) -> Option<u64> {
     let (_, usage) = report.split_once("total heap usage: ")?;
     let (count, _) = usage.split_once(' ')?;

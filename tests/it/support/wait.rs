@@ -1,8 +1,9 @@
 //! Provides the waits of the integration tests, which do not sleep or set deadlines themselves.
 //!
-//! A wait repeatedly calls a *probe*, which returns either the awaited result or the progress so far, such as a number of
-//! records. The wait fails once that progress stops changing, and not after a fixed time, so a slow machine does not fail
-//! a test. The parameter `what` describes the awaited condition in the panic message.
+//! A wait repeatedly calls a *probe*, which returns either the awaited result or the progress so
+//! far, such as a number of records. The wait fails once that progress stops changing, and not
+//! after a fixed time, so a slow machine does not fail a test. The parameter `what` describes the
+//! awaited condition in the panic message.
 
 use std::fmt::Debug;
 use std::sync::LazyLock;
@@ -16,16 +17,16 @@ use super::is_soak;
 const PROBE_INTERVAL_BOUNDS: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(200));
 
-/// The pause after a probe is at least as long as the probe took, up to this limit. That keeps an expensive probe, such as one that
-/// runs a command, from occupying a CPU continuously.
+/// The pause after a probe is at least as long as the probe took, up to this limit. That keeps an
+/// expensive probe, such as one that runs a command, from occupying a CPU continuously.
 const MAX_PAUSE_AFTER_SLOW_PROBE: Duration = Duration::from_secs(1);
 
-/// A wait fails once its pauses add up to this long without progress. The probes' own time is not counted, so a slow
-/// machine gets more time, up to [`HARD_STALL_TIMEOUT`].
+/// A wait fails once its pauses add up to this long without progress. The probes' own time is not
+/// counted, so a slow machine gets more time, up to [`HARD_STALL_TIMEOUT`].
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The longest time without a change, probes included. One probe may use all of it, because it may run a command that
-/// needs more than a minute on a busy machine.
+/// The longest time without a change, probes included. One probe may use all of it, because it may
+/// run a command that needs more than a minute on a busy machine.
 const HARD_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Calls `probe` until it returns `Some`. Use this for a condition that has no measure of progress.
@@ -37,7 +38,8 @@ pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
     wait_while_progressing(what, async || probe().await.ok_or(())).await
 }
 
-/// Calls `probe` until it returns `Ok`. An `Err` holds the progress so far, and each change restarts the stall timeout.
+/// Calls `probe` until it returns `Ok`. An `Err` holds the progress so far, and each change
+/// restarts the stall timeout.
 ///
 /// # Panics
 ///
@@ -75,7 +77,8 @@ pub(crate) async fn wait_until_blocking(what: &str, mut condition: impl FnMut() 
 ///
 /// # Panics
 ///
-/// Panics if the step takes longer than [`STALL_TIMEOUT`], or the whole test run has taken too long.
+/// Panics if the step takes longer than [`STALL_TIMEOUT`], or the whole test run has taken too
+/// long.
 pub(crate) async fn with_stall_timeout<T>(what: &str, step: impl Future<Output = T>) -> T {
     assert!(!is_run_too_long(), "the whole run took too long: {what}");
     let result = timeout(STALL_TIMEOUT, step).await;
@@ -105,11 +108,13 @@ impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
         }
     }
 
-    /// Records the `progress` that a probe reported, and returns how long to pause before the next probe.
+    /// Records the `progress` that a probe reported, and returns how long to pause before the next
+    /// probe.
     ///
     /// # Panics
     ///
-    /// Panics if the progress has been unchanged for too long, or the whole test run has taken too long.
+    /// Panics if the progress has been unchanged for too long, or the whole test run has taken too
+    /// long.
     pub(crate) fn next_pause_for_progress(&mut self, progress: S) -> Duration {
         let what = self.what;
         if self.last_progress.as_ref() != Some(&progress) {
@@ -137,11 +142,12 @@ impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
     }
 }
 
-/// Returns whether the whole test run has exceeded its time limit. This ends a wait whose progress keeps changing without
-/// ever reaching its goal.
+/// Returns whether the whole test run has exceeded its time limit. This ends a wait whose progress
+/// keeps changing without ever reaching its goal.
 fn is_run_too_long() -> bool {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    // A soak run (`make test-soak`) takes longer, because it uses larger workloads and more server versions.
+    // A soak run (`make test-soak`) takes longer, because it uses larger workloads and more server
+    // versions.
     let hours = if is_soak() { 12 } else { 2 };
     BEGIN.elapsed() > Duration::from_secs(hours * 60 * 60)
 }

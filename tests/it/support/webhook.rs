@@ -1,4 +1,5 @@
-//! A mock webhook receiver for tests. It records every JSON request, and responds with a status code of the test's choice.
+//! A mock webhook receiver for tests. It records every JSON request, and responds with a status
+//! code of the test's choice.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};

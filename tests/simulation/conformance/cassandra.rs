@@ -1,6 +1,8 @@
-//! Adapts Cassandra's store of parked events to the conformance tests, which run the same cases against every store.
+//! Adapts Cassandra's store of parked events to the conformance tests, which run the same cases
+//! against every store.
 //!
-//! It uses the node at `CASSANDRA_NODES`. Each case has its own partition of one shared state table.
+//! It uses the node at `CASSANDRA_NODES`. Each case has its own partition of one shared state
+//! table.
 
 use std::sync::Arc;
 
@@ -65,10 +67,12 @@ impl Cassandra {
 }
 
 impl StoreUnderTest for Cassandra {
-    /// Starts a new session whose stream begins at position `start`, and returns the store's summary of its parked events.
+    /// Starts a new session whose stream begins at position `start`, and returns the store's
+    /// summary of its parked events.
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
-        // The cases park rows of the simulation's only outbox table, so the store gets the configuration of that table.
+        // The cases park rows of the simulation's only outbox table, so the store gets the
+        // configuration of that table.
         let extra_settings = &[];
         let config = fixtures::config(extra_settings);
         let table_config = config.source.table_configs()[0];
@@ -93,8 +97,8 @@ impl StoreUnderTest for Cassandra {
         self.worker.as_mut().unwrap().next_answer().await.unwrap()
     }
 
-    /// Expects a write to return no barrier. Cassandra stores parked events as durably as the relay's position, so the relay has
-    /// nothing to wait for before it confirms them.
+    /// Expects a write to return no barrier. Cassandra stores parked events as durably as the
+    /// relay's position, so the relay has nothing to wait for before it confirms them.
     fn is_valid_barrier(&self, barrier: Option<Position>, _before_write: Option<Position>) -> bool {
         barrier.is_none()
     }

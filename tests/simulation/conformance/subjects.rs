@@ -1,5 +1,6 @@
-//! Adapts the in-memory store and PostgreSQL's store of parked events to the conformance tests, which run the same cases
-//! against every store. Each store starts empty, with an open session whose stream starts at LSN 0.
+//! Adapts the in-memory store and PostgreSQL's store of parked events to the conformance tests,
+//! which run the same cases against every store. Each store starts empty, with an open session
+//! whose stream starts at LSN 0.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -16,15 +17,17 @@ use crate::source::Wal;
 use crate::store::{Lease, MemoryStore};
 
 pub trait StoreUnderTest {
-    /// Replaces the session with one whose stream starts at this LSN, and returns the store's summary of its parked events.
+    /// Replaces the session with one whose stream starts at this LSN, and returns the store's
+    /// summary of its parked events.
     async fn open(&mut self, start: u64) -> StoreContent;
     /// Lets another process take over the store, which fences the current session.
     async fn supersede(&mut self);
     fn submit(&mut self, job: StoreJob);
     async fn answer(&mut self) -> StoreAnswer;
 
-    /// Returns whether a write's `barrier`, the position that must be durable for the write to survive a failover, is valid. By default,
-    /// there must be one, and it must be later than `before`, the barrier from before that write.
+    /// Returns whether a write's `barrier`, the position that must be durable for the write to
+    /// survive a failover, is valid. By default, there must be one, and it must be later than
+    /// `before`, the barrier from before that write.
     fn is_valid_barrier(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
         barrier.is_some_and(|barrier| before.is_none_or(|before| barrier > before))
     }
@@ -57,7 +60,8 @@ impl Memory {
 
 impl StoreUnderTest for Memory {
     async fn open(&mut self, start: u64) -> StoreContent {
-        // A position consists of an LSN and a row count. The count is 0 in a stream, because only polling and backfills use it.
+        // A position consists of an LSN and a row count. The count is 0 in a stream, because only
+        // polling and backfills use it.
         let rows_read = 0;
         let (lease, content) = self.store.open(Position::new(start, rows_read), &mut self.wal);
         self.lease = Some(lease);
@@ -121,7 +125,8 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 
 impl StoreUnderTest for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
-        // This raises the *epoch*, a stored counter that every write checks, so that earlier sessions can no longer write.
+        // This raises the *epoch*, a stored counter that every write checks, so that earlier
+        // sessions can no longer write.
         let holder = EpochHolder::take(&self.session, NAME).await.unwrap();
         let extra_settings = &[];
         let config = fixtures::config(extra_settings).postgres().unwrap();

@@ -1,8 +1,9 @@
 //! Defines the actions of the PostgreSQL simulation. A list of them is a *history*.
 //!
-//! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
-//! A *check* is one round of the queries with which the guard verifies the publication and stores progress.
-//! A `Key` is a small number that stands for an event's aggregate ID.
+//! An action that does not apply does nothing, so a failing history can be shrunk by removing any
+//! of its actions. A *check* is one round of the queries with which the guard verifies the
+//! publication and stores progress. A `Key` is a small number that stands for an event's aggregate
+//! ID.
 
 use crate::actions::Key;
 
@@ -11,9 +12,11 @@ use crate::actions::Key;
 pub enum TableId {
     /// This table is configured by name, and has an identity column and an `xid` column.
     Orders,
-    /// This table is configured by name, but has neither of those columns, so it cannot be backfilled automatically.
+    /// This table is configured by name, but has neither of those columns, so it cannot be
+    /// backfilled automatically.
     Legacy,
-    /// This table has the columns of `Orders`, but matches a configured pattern and does not exist at first.
+    /// This table has the columns of `Orders`, but matches a configured pattern and does not exist
+    /// at first.
     Tenant,
 }
 
@@ -42,19 +45,22 @@ pub const CONNECTION_COUNT: usize = 3;
 pub enum Action {
     /// Inserts in the connection's transaction, unless another one has locked the key.
     Insert(Connection, TableId, Key, RowKind),
-    /// Writes so many unrelated rows that pgoutput streams the transaction before its commit. A history with this action
-    /// configures the relay with `large_transactions: stream`, so that it asks for such streaming.
+    /// Writes so many unrelated rows that pgoutput streams the transaction before its commit. A
+    /// history with this action configures the relay with `large_transactions: stream`, so that
+    /// it asks for such streaming.
     Bulk(Connection),
     /// Another client advances the slot to the end of the WAL during the reader's next reconnect.
     MoveSlotAtReconnect,
     Commit(Connection),
-    /// Writes the commit record, but the transaction stays invisible until `Commit`, as with a slow synchronous standby.
+    /// Writes the commit record, but the transaction stays invisible until `Commit`, as with a slow
+    /// synchronous standby.
     StartCommit(Connection),
     Rollback(Connection),
     /// Inserts in a transaction of its own.
     Write(TableId, Key, RowKind),
-    /// Deletes a visible row. The rows are listed table by table in commit order, and the index counts from the end of that list, so 0 is
-    /// the last row. An index that is too large wraps around.
+    /// Deletes a visible row. The rows are listed table by table in commit order, and the index
+    /// counts from the end of that list, so 0 is the last row. An index that is too large wraps
+    /// around.
     Delete(usize),
     /// Commits a transaction that touches no outbox table.
     Unrelated,
@@ -73,7 +79,8 @@ pub enum Action {
     /// Gives every row a new `xmin`.
     Rewrite(TableId),
 
-    /// The server crashes, and the slot falls back to the position that it had this many confirmations ago.
+    /// The server crashes, and the slot falls back to the position that it had this many
+    /// confirmations ago.
     CrashServer(usize),
     /// Promotes a standby that lacks this many WAL records. The flag says whether it has the slot.
     Failover(usize, bool),
@@ -86,13 +93,16 @@ pub enum Action {
 
     /// Restarts the relay with `Legacy` removed from its configuration, or added again.
     ToggleLegacy,
-    /// Updates the configuration to the name that `Orders` has after a [`Action::Rename`], and restarts the relay.
+    /// Updates the configuration to the name that `Orders` has after a [`Action::Rename`], and
+    /// restarts the relay.
     FollowRename,
-    /// Restarts the relay with `mode: table`. Polling is not modeled, so the relay returns to streaming once it has dropped the slot.
+    /// Restarts the relay with `mode: table`. Polling is not modeled, so the relay returns to
+    /// streaming once it has dropped the slot.
     SwitchToPolling,
     /// An operator runs `pgoutbox recover`, which requests a backfill of every pinned table.
     Recover,
-    /// Restarts the relay as an older release that stores no receipts. Repeating the action returns to the current release.
+    /// Restarts the relay as an older release that stores no receipts. Repeating the action returns
+    /// to the current release.
     ToggleReceipts,
     /// The next write of receipts fails permanently.
     FailReceipts,
@@ -105,7 +115,8 @@ pub enum Action {
     Query(Execution),
     /// The guard completes a check, if one is due.
     Check,
-    /// The guard runs a check, but stops before it writes the state. A later action runs that write.
+    /// The guard runs a check, but stops before it writes the state. A later action runs that
+    /// write.
     CheckUntilWrite,
     /// Each survey, which measures the unprocessed rows of a pinned table, takes a step.
     Survey,
@@ -115,8 +126,8 @@ pub enum Action {
     RunStore,
     /// Lets the reader, the sink, the store, the surveys and the guard work for three rounds.
     Run,
-    /// The standby server receives the whole WAL, and the store tells the core that its writes are now durable. The reported position may
-    /// be beyond what the reader has received.
+    /// The standby server receives the whole WAL, and the store tells the core that its writes are
+    /// now durable. The reported position may be beyond what the reader has received.
     ReportDurable,
     /// Advances the clock by this many milliseconds.
     Wait(u64),
@@ -128,7 +139,8 @@ pub enum Action {
     Stop,
     /// The relay's process dies.
     Crash,
-    /// Ends all faults, and repairs the tables, the publication and the configuration, as an operator would.
+    /// Ends all faults, and repairs the tables, the publication and the configuration, as an
+    /// operator would.
     Heal,
 }
 

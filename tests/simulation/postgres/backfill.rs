@@ -1,11 +1,13 @@
-//! Models a backfill for the PostgreSQL simulation: reads pages of rows, and stores each page's cursor once it is settled.
+//! Models a backfill for the PostgreSQL simulation: reads pages of rows, and stores each page's
+//! cursor once it is settled.
 //!
-//! Production does much of this in SQL, which the functions here imitate. A row's ID is also the value of its order
-//! column. A table's *target* is the range of rows that a survey has chosen for its backfill. A *copy* is a parked event
-//! whose row the backfill will read again, and a *queue* is the parked events of one key.
+//! Production does much of this in SQL, which the functions here imitate. A row's ID is also the
+//! value of its order column. A table's *target* is the range of rows that a survey has chosen for
+//! its backfill. A *copy* is a parked event whose row the backfill will read again, and a *queue*
+//! is the parked events of one key.
 //!
-//! A *digest* is a hash of an event. `world.facts` holds what the checks know about each row, and `world.coverage` records
-//! which situations the simulation has reached.
+//! A *digest* is a hash of an event. `world.facts` holds what the checks know about each row, and
+//! `world.coverage` records which situations the simulation has reached.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -41,9 +43,11 @@ pub struct Backfill {
     state: State,
     /// The position after the last row that was read.
     position: Position,
-    /// The pages whose cursor is not stored yet. Each has its end position, the state after it, and its events' digests.
+    /// The pages whose cursor is not stored yet. Each has its end position, the state after it,
+    /// and its events' digests.
     pages: VecDeque<(Position, State, Vec<u64>)>,
-    /// For each table's OID, the filter that keeps the backfill from needlessly sending rows whose events were parked when it began.
+    /// For each table's OID, the filter that keeps the backfill from needlessly sending rows whose
+    /// events were parked when it began.
     copies: BTreeMap<u32, CopyFilter>,
 }
 
@@ -67,15 +71,16 @@ impl Backfill {
         }
     }
 
-    /// Reads the next page, as one transaction for the core. `limit` bounds its rows only if the table has an order column.
-    /// Returns nothing if no table is left, or after a failure.
+    /// Reads the next page, as one transaction for the core. `limit` bounds its rows only if the
+    /// table has an order column. Returns nothing if no table is left, or after a failure.
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
         let source = self.config.source.postgres().unwrap();
         let ready = self.catalog.tables.values().filter_map(|table| {
             Some((table, self.state.plan_for(source, &self.catalog, table).backfill_target()?))
         });
-        // Continue with the cursor's table, whose sort key `false` is the lowest, or else begin the first table that has a target.
+        // Continue with the cursor's table, whose sort key `false` is the lowest, or else begin the
+        // first table that has a target.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
         else {
             return Vec::new();
@@ -85,7 +90,8 @@ impl Backfill {
         let target = target.clone();
         let table = Arc::clone(table);
 
-        // A real query would fail if the table or a required column had been renamed since the session began, or the grant revoked.
+        // A real query would fail if the table or a required column had been renamed since the
+        // session began, or the grant revoked.
         let definition = world.server.data.tables[id as usize];
         let has_table_changed = definition.lacks_column
             || definition.lacks_grant
@@ -97,8 +103,9 @@ impl Backfill {
             return Vec::new();
         }
 
-        // Rewriting a table gives its rows a new `xmin`, so a delivered row can look unprocessed and be sent again. `repeats_keys` is set
-        // in that case. The later rows of its key are then sent again too, so that the newest event remains the key's last record.
+        // Rewriting a table gives its rows a new `xmin`, so a delivered row can look unprocessed
+        // and be sent again. `repeats_keys` is set in that case. The later rows of its key
+        // are then sent again too, so that the newest event remains the key's last record.
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
@@ -108,10 +115,12 @@ impl Backfill {
             rows.retain(|row| (first..=last).contains(&(*row as i64)));
             rows.truncate(limit);
         } else {
-            // Without a range of the order column, rows are read in their arbitrary physical order. Reversing them is the worst case.
+            // Without a range of the order column, rows are read in their arbitrary physical order.
+            // Reversing them is the worst case.
             rows.reverse();
             let is_requested = self.state.pin_of(oid).unwrap().repair == Repair::Requested;
-            // An operator who requests such a backfill accepts the loss of order, so the checks must tolerate it.
+            // An operator who requests such a backfill accepts the loss of order, so the checks
+            // must tolerate it.
             if is_requested {
                 for row in &rows {
                     world.facts[*row].is_unordered = true;
@@ -125,7 +134,8 @@ impl Backfill {
         {
             let phase = BackfillPhase::Ordered;
             let after = Some(*last as i128);
-            // The model omits `files`, which only a scan in physical order needs, and `rows`, which only progress reports use.
+            // The model omits `files`, which only a scan in physical order needs, and `rows`, which
+            // only progress reports use.
             self.state.checkpoint.backfill =
                 Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
         } else {
@@ -138,7 +148,8 @@ impl Backfill {
         world.print(("backfilled", &rows, self.position));
         world.coverage.record_if(Reached::Backfilled, !rows.is_empty());
 
-        // Backfilled rows have no known commit. They all share one stand-in LSN, and are told apart by an ordinal that counts them.
+        // Backfilled rows have no known commit. They all share one stand-in LSN, and are told apart
+        // by an ordinal that counts them.
         let first = self.position.next_row_place();
         let events = rows.iter().map(|row| world.server.event(*row, &table));
         let events: Vec<_> = events.collect();
@@ -170,8 +181,9 @@ impl Backfill {
         {
             // The digests let a later streaming session recognize the events that were backfilled.
             process.backfilled_digests.extend(digests);
-            // `state` was cloned when the page was read, so it lacks any audit exemptions that were stored since. Production keeps them,
-            // because it applies only its changes to the stored state. The model replaces the whole state, and so must copy them.
+            // `state` was cloned when the page was read, so it lacks any audit exemptions that were
+            // stored since. Production keeps them, because it applies only its changes
+            // to the stored state. The model replaces the whole state, and so must copy them.
             for (oid, stored) in &world.server.data.state.registry.tables {
                 state.edit_entry(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
             }
@@ -179,16 +191,19 @@ impl Backfill {
             world.add_exemptions(&mut state);
             self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
                 != SessionAction::Backfill;
-            // Commit the state to the simulated database, under this session's epoch, the counter that each takeover raises.
+            // Commit the state to the simulated database, under this session's epoch, the counter
+            // that each takeover raises.
             world.server.execute(server::Change::State(state, self.fence.epoch));
         }
     }
 }
 
-/// Builds the filter that decides which of the table's rows the backfill omits, as production does in SQL.
+/// Builds the filter that decides which of the table's rows the backfill omits, as production does
+/// in SQL.
 ///
-/// A copy's row is normally omitted, because the parked event will be delivered. The filter also learns the last event of each queue. If
-/// that event is older than a copy ahead of it, the copy's row is sent after all, so that the key's last record is not the older event.
+/// A copy's row is normally omitted, because the parked event will be delivered. The filter also
+/// learns the last event of each queue. If that event is older than a copy ahead of it, the copy's
+/// row is sent after all, so that the key's last record is not the older event.
 fn copies(server: &Server, table: TableId) -> CopyFilter {
     let will_be_read = pending_rows(server, &server.data.state, table);
     let order_value = |row: RowId| table.has_order_column().then_some(row as i64);
@@ -214,7 +229,8 @@ fn pending_rows(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
     after_cursor(server.unprocessed_rows(table, &state.progress(table.oid())), state, table)
 }
 
-/// Returns the table's unprocessed rows and all later rows of their keys, as far as the backfill has yet to read them.
+/// Returns the table's unprocessed rows and all later rows of their keys, as far as the backfill
+/// has yet to read them.
 fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
     let unprocessed = server.unprocessed_rows(table, &state.progress(table.oid()));
     // Empty progress selects every row.
@@ -235,7 +251,8 @@ fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowI
     rows
 }
 
-/// Removes the copies at the end of each queue from the store, because the backfill will read their rows again.
+/// Removes the copies at the end of each queue from the store, because the backfill will read their
+/// rows again.
 pub fn remove_parked_copies(
     world: &mut World<'_>,
     store: &mut MemoryStore,
@@ -255,8 +272,9 @@ pub fn remove_parked_copies(
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
 
-    // Go from the newest event to the oldest. An event that neither the backfill nor the slot will deliver again must
-    // stay, and so must the earlier events of its key. The slot delivers the events from the checkpoint's position on.
+    // Go from the newest event to the oldest. An event that neither the backfill nor the slot will
+    // deliver again must stay, and so must the earlier events of its key. The slot delivers the
+    // events from the checkpoint's position on.
     let mut keys_to_keep = Vec::new();
     let mut released = Vec::new();
     for event in

@@ -1,14 +1,17 @@
-//! Checks the guarantees in the PostgreSQL simulation, by comparing the model's rows and stored state with the deliveries.
+//! Checks the guarantees in the PostgreSQL simulation, by comparing the model's rows and stored
+//! state with the deliveries.
 //!
-//! `ensure!` takes the kind of violation, the condition that must hold, and a message. Row IDs ascend in insertion
-//! order, and the server lists each row as its ID and its `xmin`.
+//! `ensure!` takes the kind of violation, the condition that must hold, and a message. Row IDs
+//! ascend in insertion order, and the server lists each row as its ID and its `xmin`.
 //!
-//! The `World` is the whole simulation. Its `facts` are indexed by row ID, and `last_records` has the row that was delivered
-//! last for each table and key. A `Filtered` row is excluded by the publication's row filter, and is never delivered.
+//! The `World` is the whole simulation. Its `facts` are indexed by row ID, and `last_records` has
+//! the row that was delivered last for each table and key. A `Filtered` row is excluded by the
+//! publication's row filter, and is never delivered.
 //!
-//! A table's *order column* is the serial column by which a backfill sorts, and one simulated table has none. A row `is_streamed` if the
-//! publication included it when it was inserted. `server.rows` describes every row ever written, whereas `server.data` is the database's
-//! current content, including the IDs of the deleted rows.
+//! A table's *order column* is the serial column by which a backfill sorts, and one simulated table
+//! has none. A row `is_streamed` if the publication included it when it was inserted. `server.rows`
+//! describes every row ever written, whereas `server.data` is the database's current content,
+//! including the IDs of the deleted rows.
 
 use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
 
@@ -51,8 +54,9 @@ pub struct RowFacts {
     pub is_delivered: bool,
     /// The slot will not deliver the row, through no fault of the relay.
     pub is_only_in_table: bool,
-    /// The row may be delivered out of order. Either the application deleted it, so that a backfill cannot read it, or the slot missed
-    /// it and its table has no column by which a backfill could sort.
+    /// The row may be delivered out of order. Either the application deleted it, so that a
+    /// backfill cannot read it, or the slot missed it and its table has no column by which a
+    /// backfill could sort.
     pub is_unordered: bool,
 }
 
@@ -61,7 +65,8 @@ pub fn row_id(event: &ParkedEvent) -> RowId {
 }
 
 impl World<'_> {
-    /// Checks that no row counts as processed before it is settled, and that the audit raises no false alarm.
+    /// Checks that no row counts as processed before it is settled, and that the audit raises no
+    /// false alarm.
     pub fn check_processed_rows(&self) -> Checked {
         let server = &self.server;
         let state = self.stored_state();
@@ -82,8 +87,9 @@ impl World<'_> {
                     continue;
                 }
                 let is_delivered = self.facts[id].is_delivered;
-                // An undelivered row that counts as processed is always a violation (`Published`). It is a worse one (`Deleted`) if the
-                // audit does not see a missing receipt, because nothing then keeps retention from deleting the row.
+                // An undelivered row that counts as processed is always a violation (`Published`).
+                // It is a worse one (`Deleted`) if the audit does not see a missing
+                // receipt, because nothing then keeps retention from deleting the row.
                 let lacks_receipt = self.lacks_receipt(&state, row);
                 ensure!(
                     Deleted,
@@ -103,8 +109,9 @@ impl World<'_> {
             }
         }
 
-        // The relay sets `replaced_at` when it concludes that someone else has replaced or moved its slot. Unless the simulation has
-        // really done so, or has failed over, that is a false alarm, whose backfill would send needless duplicates.
+        // The relay sets `replaced_at` when it concludes that someone else has replaced or moved
+        // its slot. Unless the simulation has really done so, or has failed over, that is a
+        // false alarm, whose backfill would send needless duplicates.
         ensure!(
             Duplicate,
             self.was_slot_disturbed || state.checkpoint.replaced_at.is_none(),
@@ -113,7 +120,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Records that the broker has stored the row's event, and checks that its first delivery is in order.
+    /// Records that the broker has stored the row's event, and checks that its first delivery is in
+    /// order.
     pub fn observe_delivery(&mut self, id: RowId) -> Checked {
         self.trace(("delivered", id));
         let rows = &self.server.rows;
@@ -134,7 +142,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks, once the relay is idle, that every event is delivered and every row counts as processed.
+    /// Checks, once the relay is idle, that every event is delivered and every row counts as
+    /// processed.
     pub fn check_complete(&self) -> Checked {
         let server = &self.server;
         // A deleted row must be delivered too, provided that the slot has it.
@@ -153,14 +162,16 @@ impl World<'_> {
         for table in TableId::ALL {
             let progress = server.data.state.progress(table.oid());
             let left = server.visible(table).find(|row| !server.is_processed(&progress, *row));
-            // The violation `Drain` means that the relay has not finished its work, although all faults have ended.
+            // The violation `Drain` means that the relay has not finished its work, although all
+            // faults have ended.
             ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
         }
         self.check_last_records()
     }
 
-    /// Checks that each key's last delivery, counting duplicates, is its newest event. A receiver that deduplicates sees only the first
-    /// deliveries, whose order [`Self::observe_delivery`] checks.
+    /// Checks that each key's last delivery, counting duplicates, is its newest event. A receiver
+    /// that deduplicates sees only the first deliveries, whose order [`Self::observe_delivery`]
+    /// checks.
     fn check_last_records(&self) -> Checked {
         let rows = &self.server.rows;
         let data = &self.server.data;
@@ -170,10 +181,12 @@ impl World<'_> {
             // A failover may have lost the commit of a row that was already delivered.
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
-            // With an order column, the relay can repeat a key's newer rows after a row that arrived out of order, so no row is excused.
+            // With an order column, the relay can repeat a key's newer rows after a row that
+            // arrived out of order, so no row is excused.
             let is_ordered = |id: RowId| table.has_order_column() || !self.facts[id].is_unordered;
-            // If the slot delivers an old row after newer ones were backfilled, the relay stores that it must repeat the backfill.
-            // A failover can lose that write. The newer rows that only a backfill can deliver are then not expected again.
+            // If the slot delivers an old row after newer ones were backfilled, the relay stores
+            // that it must repeat the backfill. A failover can lose that write. The
+            // newer rows that only a backfill can deliver are then not expected again.
             let was_forgotten = |id: RowId| self.has_lost_commits && !rows[id].is_streamed();
             let newer = self.server.visible(table).map(|(id, _)| id).find(|&id| {
                 id > last

@@ -1,6 +1,7 @@
 //! Turns a seed into a *history* for the PostgreSQL simulation, which is a list of actions.
 //!
-//! Each history enables only a random subset of the faults, so that some reach states that take many undisturbed steps.
+//! Each history enables only a random subset of the faults, so that some reach states that take
+//! many undisturbed steps.
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
@@ -9,7 +10,8 @@ use rand::{Rng as _, SeedableRng as _};
 use super::actions::{Action, CONNECTION_COUNT, Execution, RowKind, TableId};
 use crate::generate::{pick, random_subset, random_weight};
 
-/// Draws the actions of one history from its tables, keys and kinds of row. A repeated entry is more likely.
+/// Draws the actions of one history from its tables, keys and kinds of row. A repeated entry is
+/// more likely.
 struct Generator {
     rng: SmallRng,
     tables: Vec<TableId>,
@@ -46,16 +48,19 @@ const CHOICES: &[Choice] = &[
     (1, 0.15, |it| Action::Rewrite(it.table())),
     // The crash sets the slot back by this many confirmations.
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
-    // The first switches to or from an older release that stores no receipts. The second fails the next write of receipts.
+    // The first switches to or from an older release that stores no receipts. The second fails the
+    // next write of receipts.
     (1, 0.15, |_| Action::ToggleReceipts),
     (1, 0.15, |_| Action::FailReceipts),
-    // The values are the number of WAL records that the standby lacks, and whether it has the slot.
+    // The values are the number of WAL records that the standby lacks, and whether it has the
+    // slot.
     (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
     (1, 0.15, |_| Action::InvalidateSlot),
-    // These two change the configuration. The first removes or adds `Legacy`, a table that lacks the columns for an automatic backfill.
-    // The second configures a renamed table under its new name.
+    // These two change the configuration. The first removes or adds `Legacy`, a table that lacks
+    // the columns for an automatic backfill. The second configures a renamed table under its
+    // new name.
     (1, 0.25, |_| Action::ToggleLegacy),
     (2, 0.5, |_| Action::FollowRename),
     (1, 0.15, |_| Action::SwitchToPolling),
@@ -63,13 +68,15 @@ const CHOICES: &[Choice] = &[
     // The reader takes up to this many messages, and `Flush` reports its position to the slot.
     (12, 1.0, |it| Action::Read(pick(&mut it.rng, &[1, 2, 5, 50]))),
     (5, 1.0, |_| Action::Flush),
-    // The guard runs a single query, or a whole round of them (`Check`). A survey measures the unprocessed rows of a pinned table.
+    // The guard runs a single query, or a whole round of them (`Check`). A survey measures the
+    // unprocessed rows of a pinned table.
     (12, 0.7, |_| Action::Query(Execution::Complete)),
     (2, 0.3, |_| Action::Query(Execution::Failed)),
     // The query takes effect, but its result is lost.
     (4, 0.5, |_| Action::Query(Execution::Uncertain)),
     (8, 0.9, |_| Action::Check),
-    // The round stops before it writes the stored state, so that other actions can come in between.
+    // The round stops before it writes the stored state, so that other actions can come in
+    // between.
     (6, 0.5, |_| Action::CheckUntilWrite),
     (6, 0.9, |_| Action::Survey),
     (6, 1.0, |_| Action::RunSink),
@@ -80,7 +87,8 @@ const CHOICES: &[Choice] = &[
     (5, 0.7, |_| Action::Run),
     // The clock advances by this many milliseconds.
     (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
-    // The flag sets whether the broker accepts the rows of the kind `Poison`, which it rejects at first.
+    // The flag sets whether the broker accepts the rows of the kind `Poison`, which it rejects at
+    // first.
     (2, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::LoseSource),
     (1, 0.3, |_| Action::Stop),
@@ -89,10 +97,12 @@ const CHOICES: &[Choice] = &[
 
 pub fn history(seed: u64) -> Vec<Action> {
     let mut rng = SmallRng::seed_from_u64(seed);
-    // Each unusual kind of row comes with the probability that a history has it. The broker rejects a `Poison` row, the publication's row
-    // filter excludes a `Filtered` one, and `WithoutXid` has NULL in its transaction ID column.
+    // Each unusual kind of row comes with the probability that a history has it. The broker rejects
+    // a `Poison` row, the publication's row filter excludes a `Filtered` one, and `WithoutXid`
+    // has NULL in its transaction ID column.
     let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
-    // `random_weight` returns 0 for an action that this history does not enable, and otherwise a random multiple of its weight.
+    // `random_weight` returns 0 for an action that this history does not enable, and otherwise a
+    // random multiple of its weight.
     let weights = CHOICES
         .iter()
         .map(|(weight, probability, _)| random_weight(&mut rng, *weight, *probability));
@@ -108,7 +118,8 @@ pub fn history(seed: u64) -> Vec<Action> {
 
     let mut actions = Vec::new();
     let gap_probability = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
-    // These are the remaining actions of a scripted gap, last first. They are interleaved with random actions.
+    // These are the remaining actions of a scripted gap, last first. They are interleaved with
+    // random actions.
     let mut script = Vec::new();
     while actions.len() < length {
         if script.is_empty() && generator.rng.random_bool(gap_probability) {
@@ -126,7 +137,8 @@ pub fn history(seed: u64) -> Vec<Action> {
 }
 
 impl Generator {
-    /// Returns a script that causes a gap and backfills its first page, which random actions seldom achieve.
+    /// Returns a script that causes a gap and backfills its first page, which random actions seldom
+    /// achieve.
     fn gap(&mut self) -> Vec<Action> {
         use Action::*;
         let table = self.table();
@@ -134,11 +146,13 @@ impl Generator {
             |count| (0..count).map(|_| Write(table, self.key(), self.kind())).collect::<Vec<_>>();
         let missed = writes(2);
         let streamed = writes(1);
-        // The first `Check` detects the gap, and the two `Survey` steps measure it. The second `Check` collects the result, and asks for
-        // a new session, which backfills. The waits, in milliseconds, let each check become due, and finally let the session end.
+        // The first `Check` detects the gap, and the two `Survey` steps measure it. The second
+        // `Check` collects the result, and asks for a new session, which backfills. The
+        // waits, in milliseconds, let each check become due, and finally let the session end.
         let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
-        // The slot misses the rows that are written while the table is out of the publication. In the last three actions, the backfill
-        // reads one page, the broker acknowledges it, and the backfill stores its cursor.
+        // The slot misses the rows that are written while the table is out of the publication. In
+        // the last three actions, the backfill reads one page, the broker acknowledges it,
+        // and the backfill stores its cursor.
         [
             &[Unpublish(table)],
             &*missed,

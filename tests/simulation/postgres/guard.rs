@@ -1,9 +1,12 @@
-//! Replaces the WAL guard in the PostgreSQL simulation: drives the production tracker, and answers its queries from the model.
+//! Replaces the WAL guard in the PostgreSQL simulation: drives the production tracker, and answers
+//! its queries from the model.
 //!
-//! A *check* is one round of the tracker's queries. They run one at a time, so that a fault can occur between any two.
+//! A *check* is one round of the tracker's queries. They run one at a time, so that a fault can
+//! occur between any two.
 //!
-//! The `World` holds the modeled server and clock. Its `coverage` records which situations a run has reached, and is
-//! unrelated to a publication's coverage. A *survey* measures the unprocessed rows of a pinned table.
+//! The `World` holds the modeled server and clock. Its `coverage` records which situations a run
+//! has reached, and is unrelated to a publication's coverage. A *survey* measures the unprocessed
+//! rows of a pinned table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,8 @@ use super::server::{Change, Server};
 use super::surveys::Surveys;
 use super::world::World;
 
-/// The conditions under which a session may write: no other session has taken over, and the server has not restarted.
+/// The conditions under which a session may write: no other session has taken over, and the server
+/// has not restarted.
 #[derive(Clone)]
 pub struct Fence {
     /// The fencing epoch, which every takeover of the stored state increments.
@@ -45,7 +49,8 @@ pub struct Guard {
     /// The transactions in which this session wrote its state.
     own_transactions: OwnTransactions,
     is_connected: bool,
-    /// The reader's or a survey's request for a check, which waits until the current check has ended.
+    /// The reader's or a survey's request for a check, which waits until the current check has
+    /// ended.
     requested_check: Option<Urgency>,
 }
 
@@ -59,13 +64,15 @@ impl Fence {
 pub fn snapshot(world: &World<'_>) -> WalSnapshot {
     let progress = world.server.current_progress();
     let wal_end = world.server.wal_end();
-    // `at` is the time of the snapshot. Modeled commits have no time, so the end of the WAL stands in for it.
+    // `at` is the time of the snapshot. Modeled commits have no time, so the end of the WAL stands
+    // in for it.
     WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()), server_time: world.now.wall }
 }
 
 impl Guard {
-    /// Creates the guard of a session, which has taken over the stored state in `owned`. If the relay is switching to polling, `drain`
-    /// is the snapshot up to which the session must still stream.
+    /// Creates the guard of a session, which has taken over the stored state in `owned`. If the
+    /// relay is switching to polling, `drain` is the snapshot up to which the session must
+    /// still stream.
     pub fn new(
         world: &World<'_>,
         fence: Fence,
@@ -74,7 +81,8 @@ impl Guard {
     ) -> Self {
         let mut source = world.settings.config().source.postgres().unwrap().clone();
         let interval = Duration::from_secs(10);
-        // As in production, a session that only drains the slot uses pgoutput protocol 1, which does not stream large transactions.
+        // As in production, a session that only drains the slot uses pgoutput protocol 1, which
+        // does not stream large transactions.
         if drain.is_some() {
             source.streams_large_transactions = false;
         }
@@ -97,7 +105,8 @@ impl Guard {
         guard
     }
 
-    /// Requests a check, unless `urgency` is `None`. Of several requests, the most urgent one counts.
+    /// Requests a check, unless `urgency` is `None`. Of several requests, the most urgent one
+    /// counts.
     pub fn request_check(&mut self, urgency: Option<Urgency>) {
         if let Some(urgency) = urgency {
             self.requested_check =
@@ -105,7 +114,8 @@ impl Guard {
         }
     }
 
-    /// Gives the tracker the confirmed position, the reader's report and `input`, and keeps any new permit.
+    /// Gives the tracker the confirmed position, the reader's report and `input`, and keeps any new
+    /// permit.
     pub fn step(&mut self, world: &World<'_>, input: Input) {
         for input in [Input::Confirmed(self.confirmed), Input::Report(self.report.take()), input] {
             self.tracker.step(world.now.instant, input, &mut self.effects);
@@ -125,9 +135,11 @@ impl Guard {
         }
     }
 
-    /// Starts a check if one is due, and runs one query with the outcome `execution`. Returns whether the check continues.
+    /// Starts a check if one is due, and runs one query with the outcome `execution`. Returns
+    /// whether the check continues.
     pub fn run_next_query(&mut self, world: &mut World<'_>, execution: Execution) -> bool {
-        // The tracker has found that the `Fence` no longer permits writes, so it runs no more checks.
+        // The tracker has found that the `Fence` no longer permits writes, so it runs no more
+        // checks.
         if self.permit.fenced.is_some() {
             return false;
         }
@@ -191,26 +203,31 @@ impl Guard {
                 oids.iter().map(|oid| server.inserts[TableId::from_oid(*oid) as usize]).sum(),
             ),
             Query::Snapshot => Response::Snapshot(snapshot(world)),
-            // `current` is the tracker's description of the tables, and its signature changes with their DDL. If it is outdated, the
-            // response describes the configured tables again, and also those with the `known` OIDs.
+            // `current` is the tracker's description of the tables, and its signature changes with
+            // their DDL. If it is outdated, the response describes the configured
+            // tables again, and also those with the `known` OIDs.
             Query::Catalog { current, known } => {
                 let is_stale = current.signature != catalog_signature(&server.data.tables);
                 Response::Catalog(is_stale.then(|| settings.catalog(&server.data.tables, &known)))
             }
-            // This starts the surveys of `tables`, cancels all others, and returns the outcomes so far.
+            // This starts the surveys of `tables`, cancels all others, and returns the outcomes so
+            // far.
             Query::Survey { state, tables } => Response::Surveys(self.surveys.sync(&state, tables)),
             Query::Coverage => {
                 let gap = || Failure::fixable("the publication omits a table");
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
-                // The table `Legacy` has no column that orders its rows, so it is not backfilled automatically. It can still be unpinned
-                // if the slot turns out to have delivered all its rows. `Reached::Rejoined` records that a run has reached this case.
+                // The table `Legacy` has no column that orders its rows, so it is not backfilled
+                // automatically. It can still be unpinned if the slot turns out to
+                // have delivered all its rows. `Reached::Rejoined` records that a run has reached
+                // this case.
                 let legacy = TableId::Legacy.oid();
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
-                // If some receipts could not be stored, this write exempts their rows from the audit, as in production.
+                // If some receipts could not be stored, this write exempts their rows from the
+                // audit, as in production.
                 world.add_exemptions(&mut state);
                 world
                     .coverage
@@ -222,15 +239,17 @@ impl Guard {
                     state.checkpoint.position,
                 ));
 
-                // Commit the new state. The tracker needs the transaction's ID, so as not to mistake it for a writer of outbox rows.
+                // Commit the new state. The tracker needs the transaction's ID, so as not to
+                // mistake it for a writer of outbox rows.
                 let xid = world.server.execute(Change::State(state.clone(), self.fence.epoch));
                 self.own_transactions.remember(xid);
                 Response::Written { state, own_transactions: self.own_transactions.clone() }
             }
             Query::Slot => {
                 let next_xid = server.next_xid;
-                // `slot_positions` is the history of the slot's confirmed position. The model has no separate `restart_lsn`, and no count
-                // of the transactions that decoding has spilled to disk.
+                // `slot_positions` is the history of the slot's confirmed position. The model has
+                // no separate `restart_lsn`, and no count of the transactions that
+                // decoding has spilled to disk.
                 let confirmed = server.slot_positions.last().copied();
                 Response::Slot(SlotSample {
                     next_xid,
@@ -241,7 +260,8 @@ impl Guard {
                 })
             }
             Query::WalEnd => Response::WalEnd(server.wal_end()),
-            // The tracker asks for the state tables' format only in a session without stored state, which is not modeled.
+            // The tracker asks for the state tables' format only in a session without stored state,
+            // which is not modeled.
             Query::Format => unreachable!("the session has stored state"),
         })
     }

@@ -1,12 +1,13 @@
 //! Models receipts and their audit for the PostgreSQL simulation.
 //!
-//! If a write of receipts fails permanently, the relay *discards* them, and must exempt their rows from the audit.
-//! In the model, a row's creation time in microseconds is its ID.
+//! If a write of receipts fails permanently, the relay *discards* them, and must exempt their rows
+//! from the audit. In the model, a row's creation time in microseconds is its ID.
 //!
-//! [`World`] is the whole simulation. Its `facts` are what the checks know about each row, by ID. `server.data.parked`
-//! holds both the parked events and the receipts, and `Change::Parked` replaces it. `Change::State` writes the relay's state with its
-//! fencing epoch. `coverage` records which noteworthy situations the run has reached. A [`Checked`] result fails if a check is violated,
-//! and the first argument of `ensure!` names that check.
+//! [`World`] is the whole simulation. Its `facts` are what the checks know about each row, by ID.
+//! `server.data.parked` holds both the parked events and the receipts, and `Change::Parked`
+//! replaces it. `Change::State` writes the relay's state with its fencing epoch. `coverage` records
+//! which noteworthy situations the run has reached. A [`Checked`] result fails if a check is
+//! violated, and the first argument of `ensure!` names that check.
 
 use std::rc::Rc;
 
@@ -30,8 +31,9 @@ impl World<'_> {
             state.expect_no_receipts();
             return;
         }
-        // A changed timeline reveals a failover, in which the slot may have passed events whose receipts were lost. Without a slot,
-        // that cannot happen, so no timeline is recorded.
+        // A changed timeline reveals a failover, in which the slot may have passed events whose
+        // receipts were lost. Without a slot, that cannot happen, so no timeline is
+        // recorded.
         let timeline = (state.checkpoint.source == Source::Slot).then_some(self.server.timeline);
         state.expect_receipts(self.current_receipt_horizon(), timeline, &self.catalog(state));
     }
@@ -44,7 +46,8 @@ impl World<'_> {
         }
     }
 
-    /// Checks that each receipt belongs to a delivered row. Then stores the receipts, or discards them if this write is to fail.
+    /// Checks that each receipt belongs to a delivered row. Then stores the receipts, or discards
+    /// them if this write is to fail.
     pub fn store_receipts(&mut self, batches: &[ReceiptBatch]) -> Checked {
         if batches.is_empty() {
             return Ok(());
@@ -73,17 +76,20 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Adds the exemptions for discarded receipts to the state that is about to be written, as every write in production does.
+    /// Adds the exemptions for discarded receipts to the state that is about to be written, as
+    /// every write in production does.
     pub fn add_exemptions(&self, next: &mut State) {
-        // `pending` has the exemptions that are not stored yet. `apply` adds them to `next`, and `clear_stored` then forgets them.
+        // `pending` has the exemptions that are not stored yet. `apply` adds them to `next`, and
+        // `clear_stored` then forgets them.
         let pending = self.discarded_receipts.pending();
         let stored = &self.server.data.state;
         pending.apply(stored, next, self.current_receipt_horizon());
         self.discarded_receipts.clear_stored(&pending);
     }
 
-    /// Exempts the parked events at `places` from the audit, if this process has discarded receipts, which may include theirs. Call it
-    /// before removing those events, because the audit would then find processed rows that are neither parked nor have a receipt.
+    /// Exempts the parked events at `places` from the audit, if this process has discarded
+    /// receipts, which may include theirs. Call it before removing those events, because the
+    /// audit would then find processed rows that are neither parked nor have a receipt.
     pub fn exempt_parked(&mut self, places: &[Place]) {
         if !self.has_discarded_receipts {
             return;
@@ -103,18 +109,21 @@ impl World<'_> {
         self.server.execute(Change::State(state, self.server.data.epoch));
     }
 
-    /// Returns whether the row needs a receipt but has none, so that the audit would report it. This models the audit's SQL.
+    /// Returns whether the row needs a receipt but has none, so that the audit would report it.
+    /// This models the audit's SQL.
     pub fn lacks_receipt(&self, state: &State, (id, xmin): (RowId, u64)) -> bool {
         let server = &self.server;
         let table = self.server.rows[id].table;
-        // A row follows a horizon if both its creation time and its `xmin` do. If the server has not reached the horizon's transaction
-        // ID, as can happen after a failover, that ID is meaningless, and the time alone decides.
+        // A row follows a horizon if both its creation time and its `xmin` do. If the server has
+        // not reached the horizon's transaction ID, as can happen after a failover, that ID
+        // is meaningless, and the time alone decides.
         let is_after_horizon = |horizon: ReceiptHorizon| {
             creation_time(id) >= horizon.time
                 && (xmin >= horizon.xid || server.current_progress().snapshot.xmax < horizon.xid)
         };
-        // An exemption covers the rows between two bounds: `after` is the table's progress before receipts were lost, and `before` is
-        // a horizon that follows the loss. `created` can narrow that down to ranges of creation times.
+        // An exemption covers the rows between two bounds: `after` is the table's progress before
+        // receipts were lost, and `before` is a horizon that follows the loss. `created`
+        // can narrow that down to ranges of creation times.
         let exempts = |exemption: &Exemption| {
             let precedes_loss = exemption
                 .after
@@ -130,7 +139,8 @@ impl World<'_> {
         if server.data.parked.has_receipt(id) {
             return false;
         }
-        // Convert the model's current definition of the table to the `Table` that production code takes.
+        // Convert the model's current definition of the table to the `Table` that production code
+        // takes.
         let description = table.describe(server.data.tables[table as usize]);
         let follows_receipt_horizon =
             state.receipt_horizon(table.oid(), &description).is_some_and(is_after_horizon);

@@ -1,19 +1,30 @@
 //! Replays minimized lists of actions that once made the PostgreSQL simulation fail.
 //!
-//! The tests have no assertions of their own, because the simulation checks every guarantee, and finally ends all faults
-//! and expects every row to be delivered. The exact numbers only reproduce the original timing.
+//! The tests have no assertions of their own, because the simulation checks every guarantee, and
+//! finally ends all faults and expects every row to be delivered. The exact numbers only reproduce
+//! the original timing.
 //!
-//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `Publish` first creates `Tenant`.
-//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open.
-//! - A row of the kind `Event` is ordinary. The broker rejects a `Poison` row, so the relay parks it and the later rows of its key.
-//! - `Publish` and `Unpublish` add a table to the publication and remove it. Rows written while it is missing form a gap.
-//! - `ReplaceSlot` drops and recreates the slot. `RunSink` and `RunStore` answer the pending messages and store jobs.
-//! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A second `Rename` undoes the first.
-//! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
-//! - `CheckUntilWrite` is like `Check`, but stops before it writes the state. A query succeeds (`Complete`) or fails (`Failed`).
+//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `Publish`
+//!   first creates `Tenant`.
+//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its
+//!   transaction open.
+//! - A row of the kind `Event` is ordinary. The broker rejects a `Poison` row, so the relay parks
+//!   it and the later rows of its key.
+//! - `Publish` and `Unpublish` add a table to the publication and remove it. Rows written while it
+//!   is missing form a gap.
+//! - `ReplaceSlot` drops and recreates the slot. `RunSink` and `RunStore` answer the pending
+//!   messages and store jobs.
+//! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A
+//!   second `Rename` undoes the first.
+//! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the
+//!   surveys by a step.
+//! - `CheckUntilWrite` is like `Check`, but stops before it writes the state. A query succeeds
+//!   (`Complete`) or fails (`Failed`).
 //! - `Commit(connection)` commits an open transaction, and `Stop` asks the relay to stop cleanly.
-//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
-//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
+//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every
+//!   component work.
+//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL
+//!   records.
 
 use super::actions::Action::{self, *};
 use super::actions::Execution::*;
@@ -80,8 +91,9 @@ fn rows_rewritten_between_the_snapshot_and_the_catalog_query_become_processed() 
 fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let other_table = Write(Legacy, 0, Event);
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
-    // Before a backfill, the relay removes the parked events whose rows it will read again. It works backward from each key's newest
-    // event, and stops at an event whose row is gone. `Delete(2)` skips the two rows of `Legacy` and deletes the row of the newest event,
+    // Before a backfill, the relay removes the parked events whose rows it will read again. It
+    // works backward from each key's newest event, and stops at an event whose row is gone.
+    // `Delete(2)` skips the two rows of `Legacy` and deletes the row of the newest event,
     // so all events of the key stay parked.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
@@ -89,8 +101,9 @@ fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
 
 #[test]
 fn a_new_row_waits_for_a_backfill_that_is_repeated() {
-    // Connection 0 begins its transaction before `Tenant` is published, and later inserts into that table. The relay must assume that
-    // this row is older than the backfilled ones, so it repeats the backfill after streaming the row.
+    // Connection 0 begins its transaction before `Tenant` is published, and later inserts into that
+    // table. The relay must assume that this row is older than the backfilled ones, so it
+    // repeats the backfill after streaming the row.
     let gap = [Insert(0, Legacy, 1, Event), Publish(Tenant), Write(Tenant, 1, Event), Read(50)];
     let survey = [Check, Survey, Survey, Wait(2500), Check, Wait(10)];
     let backfill = [Read(1), RunSink, Read(2), Insert(0, Tenant, 0, Event), RunStore, Flush];

@@ -1,8 +1,9 @@
 //! Proves that the PostgreSQL simulation detects each sabotage of the progress tracking.
 //!
-//! Each test runs a list of actions that passes normally, and fails with the sabotage. Its name states the rule that the
-//! sabotage breaks, and its comment says how. Rule numbers refer to `docs/internals/design.md`. The exact counts and waits only
-//! reproduce a timing that exposes the bug. A key *ends on* the event that is delivered last. The expected violations are:
+//! Each test runs a list of actions that passes normally, and fails with the sabotage. Its name
+//! states the rule that the sabotage breaks, and its comment says how. Rule numbers refer to
+//! `docs/internals/design.md`. The exact counts and waits only reproduce a timing that exposes the
+//! bug. A key *ends on* the event that is delivered last. The expected violations are:
 //!
 //! | Violation | Meaning |
 //! |---|---|
@@ -14,20 +15,28 @@
 //!
 //! The actions are:
 //!
-//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `ToggleLegacy` removes it from
-//!   the configuration or adds it again. `Tenant` does not exist at first.
-//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open, and
-//!   `Bulk(connection)` makes that transaction so large that it is streamed before its commit.
-//! - `Delete(n)` deletes the nth row from the end, where 0 is the newest, and `Rewrite` gives all rows a new `xmin`.
-//! - `Check` runs a round of the guard's queries, and `Query(Complete)` runs a single one to its end.
+//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and
+//!   `ToggleLegacy` removes it from the configuration or adds it again. `Tenant` does not exist at
+//!   first.
+//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its
+//!   transaction open, and `Bulk(connection)` makes that transaction so large that it is streamed
+//!   before its commit.
+//! - `Delete(n)` deletes the nth row from the end, where 0 is the newest, and `Rewrite` gives all
+//!   rows a new `xmin`.
+//! - `Check` runs a round of the guard's queries, and `Query(Complete)` runs a single one to its
+//!   end.
 //! - `Survey` advances the surveys by a step.
-//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
-//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
-//! - `Publish` adds a table to the publication, and creates `Tenant` first. `Unrelated` commits outside the outbox tables.
-//! - `RunSink` and `RunStore` answer the pending messages and jobs. `FailReceipts` fails the next write of receipts.
+//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every
+//!   component work.
+//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL
+//!   records.
+//! - `Publish` adds a table to the publication, and creates `Tenant` first. `Unrelated` commits
+//!   outside the outbox tables.
+//! - `RunSink` and `RunStore` answer the pending messages and jobs. `FailReceipts` fails the next
+//!   write of receipts.
 //!
-//! The publication's row filter excludes a row of the kind `Filtered`, and `WithoutXid` has NULL in its `xid` column.
-//! The broker rejects a `Poison` row, so it is parked.
+//! The publication's row filter excludes a row of the kind `Filtered`, and `WithoutXid` has NULL in
+//! its `xid` column. The broker rejects a `Poison` row, so it is parked.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -65,8 +74,9 @@ fn a_table_that_leaves_the_publication_is_pinned() {
     assert_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), WRITE_LEGACY]]);
 }
 
-/// The first row is deleted, so only the slot can deliver it, which happens after the newer row of the gap was backfilled. Unless the
-/// backfill is repeated, the key ends on the older row (rule 16).
+/// The first row is deleted, so only the slot can deliver it, which happens after the newer row of
+/// the gap was backfilled. Unless the backfill is repeated, the key ends on the older row (rule
+/// 16).
 #[test]
 fn a_streamed_row_from_before_a_gap_repeats_the_backfill() {
     assert_caught(
@@ -76,20 +86,23 @@ fn a_streamed_row_from_before_a_gap_repeats_the_backfill() {
     );
 }
 
-/// The sabotage applies the other tables' progress to a new table, whose existing rows have not been read (rule 2).
+/// The sabotage applies the other tables' progress to a new table, whose existing rows have not
+/// been read (rule 2).
 #[test]
 fn the_rows_of_a_new_table_are_unprocessed() {
     assert_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
 }
 
-/// The stored progress has a *horizon*: all rows with an older `xmin` count as processed. The sabotage ignores it (rule 3).
+/// The stored progress has a *horizon*: all rows with an older `xmin` count as processed. The
+/// sabotage ignores it (rule 3).
 #[test]
 fn a_row_with_a_null_xid_becomes_processed_by_its_xmin() {
     assert_caught(Fault::IgnoreHorizon, Drain, &[&[Write(Orders, 0, WithoutXid)]]);
 }
 
-/// The sabotage overlooks that the failover has started a new run (*incarnation*) of the server. That server reuses the lost
-/// transaction IDs, so the old snapshot would count a new row as processed (rule 4).
+/// The sabotage overlooks that the failover has started a new run (*incarnation*) of the server.
+/// That server reuses the lost transaction IDs, so the old snapshot would count a new row as
+/// processed (rule 4).
 #[test]
 fn a_snapshot_of_the_old_primary_is_not_stored_on_a_promoted_standby() {
     let row = Write(Tenant, 0, Event);
@@ -115,19 +128,22 @@ fn a_snapshot_of_the_old_primary_is_not_stored_on_a_promoted_standby() {
     );
 }
 
-/// `Restore` loads a dump into a server with lower transaction IDs. The sabotage trusts the progress in that copy (rule 5).
+/// `Restore` loads a dump into a server with lower transaction IDs. The sabotage trusts the
+/// progress in that copy (rule 5).
 #[test]
 fn restored_state_is_not_trusted() {
     assert_caught(Fault::TrustCopies, Published, &[&[Restore, WRITE_ORDERS]]);
 }
 
-/// Another client drops and recreates the slot, which skips a row. The sabotage accepts the slot's new position (rule 7).
+/// Another client drops and recreates the slot, which skips a row. The sabotage accepts the slot's
+/// new position (rule 7).
 #[test]
 fn a_replaced_slot_is_detected() {
     assert_caught(Fault::TrustSlot, Published, &[&[WRITE_ORDERS, ReplaceSlot]]);
 }
 
-/// The sabotage confirms a position before the standby has the write that pins the table, so the failover loses the pin (rule 7).
+/// The sabotage confirms a position before the standby has the write that pins the table, so the
+/// failover loses the pin (rule 7).
 #[test]
 fn a_pin_is_replicated_before_the_slot_passes_the_missed_rows() {
     assert_caught(
@@ -137,7 +153,8 @@ fn a_pin_is_replicated_before_the_slot_passes_the_missed_rows() {
     );
 }
 
-/// A survey waits for open transactions twice. The sabotage skips the first wait, before it measures the range to backfill (rule 8).
+/// A survey waits for open transactions twice. The sabotage skips the first wait, before it
+/// measures the range to backfill (rule 8).
 #[test]
 fn a_survey_waits_for_earlier_writers() {
     let open = Insert(0, Orders, 0, Event);
@@ -148,7 +165,8 @@ fn a_survey_waits_for_earlier_writers() {
     );
 }
 
-/// The sabotage skips the survey's second wait, for the transactions that may still commit rows within the measured range (rule 8).
+/// The sabotage skips the survey's second wait, for the transactions that may still commit rows
+/// within the measured range (rule 8).
 #[test]
 fn a_survey_waits_for_the_writers_within_its_range() {
     let late = Insert(1, Orders, 1, Event);
@@ -174,7 +192,8 @@ fn a_survey_waits_for_the_writers_within_its_range() {
     );
 }
 
-/// The sabotage reads beyond the measured range, where the cursor can pass a row that is not committed yet (rule 8).
+/// The sabotage reads beyond the measured range, where the cursor can pass a row that is not
+/// committed yet (rule 8).
 #[test]
 fn a_backfill_leaves_later_rows_to_the_slot() {
     let late = Insert(1, Orders, 1, Event);
@@ -190,28 +209,32 @@ fn a_backfill_leaves_later_rows_to_the_slot() {
     );
 }
 
-/// A Relation message can mean that the publication has changed. The sabotage streams the next row at once, ahead of the gap (rule 9).
+/// A Relation message can mean that the publication has changed. The sabotage streams the next row
+/// at once, ahead of the gap (rule 9).
 #[test]
 fn the_first_row_after_a_relation_message_waits_for_a_catalog_check() {
     assert_caught(Fault::SkipGate, Order, &[&GAP]);
 }
 
-/// After a backfill, the slot repeats some of its events, which is the *overlap*. The sabotage discards every event there, including
-/// one whose row was deleted before the backfill could read it (rule 10).
+/// After a backfill, the slot repeats some of its events, which is the *overlap*. The sabotage
+/// discards every event there, including one whose row was deleted before the backfill could read
+/// it (rule 10).
 #[test]
 fn only_backfilled_events_are_suppressed_in_the_stream() {
     assert_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
 }
 
-/// The slot delivers a deleted row after the backfill has sent a newer one. The sabotage still suppresses the slot's copy of the
-/// newer row as a duplicate, so the key ends on the older one (rule 10).
+/// The slot delivers a deleted row after the backfill has sent a newer one. The sabotage still
+/// suppresses the slot's copy of the newer row as a duplicate, so the key ends on the older one
+/// (rule 10).
 #[test]
 fn a_repeated_event_is_followed_by_the_rest_of_its_key() {
     assert_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[WRITE_ORDERS, Delete(1)]]);
 }
 
-/// A row with a NULL `xid` is judged by its `xmin`, so the rewrite makes it look unprocessed again. The sabotage backfills that row
-/// without the later, processed row of its key, so the key ends on the old event.
+/// A row with a NULL `xid` is judged by its `xmin`, so the rewrite makes it look unprocessed again.
+/// The sabotage backfills that row without the later, processed row of its key, so the key ends on
+/// the old event.
 #[test]
 fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
     let processed = [Write(Orders, 0, WithoutXid), WRITE_ORDERS, Run, Wait(600_000), Run];
@@ -232,13 +255,15 @@ fn a_table_without_an_order_column_is_not_backfilled_automatically() {
     );
 }
 
-/// The sabotage drops the slot without delivering what it still holds. Polling cannot find the deleted row (rule 12).
+/// The sabotage drops the slot without delivering what it still holds. Polling cannot find the
+/// deleted row (rule 12).
 #[test]
 fn the_slot_is_drained_before_polling() {
     assert_caught(Fault::DropUndrained, Delivery, &[&[WRITE_ORDERS, Delete(0), SwitchToPolling]]);
 }
 
-/// Parked events are ordered by place. The sabotage gives backfilled events later places than newer, streamed ones (rule 13).
+/// Parked events are ordered by place. The sabotage gives backfilled events later places than
+/// newer, streamed ones (rule 13).
 #[test]
 fn backfilled_events_are_parked_before_streamed_ones() {
     assert_caught(
@@ -259,7 +284,8 @@ fn backfilled_events_are_parked_before_streamed_ones() {
     );
 }
 
-/// The relay *discards* receipts that it cannot write. The sabotage records their rows as processed without exempting them from the audit.
+/// The relay *discards* receipts that it cannot write. The sabotage records their rows as processed
+/// without exempting them from the audit.
 #[test]
 fn progress_passes_discarded_receipts_only_with_their_exemption() {
     assert_caught(
@@ -269,7 +295,8 @@ fn progress_passes_discarded_receipts_only_with_their_exemption() {
     );
 }
 
-/// The relay crashes before it has stored the exemption, but its tagged position says that one is needed. The sabotage ignores the tag.
+/// The relay crashes before it has stored the exemption, but its tagged position says that one is
+/// needed. The sabotage ignores the tag.
 #[test]
 fn the_next_process_detects_discarded_receipts_from_the_slot_position() {
     let confirmed = [WRITE_ORDERS, Read(50), Check, Read(50), RunSink, RunStore, Flush];
@@ -280,7 +307,8 @@ fn the_next_process_detects_discarded_receipts_from_the_slot_position() {
     );
 }
 
-/// The failover loses the receipt of a row that the slot has passed. With the sabotage, the audit still expects that receipt.
+/// The failover loses the receipt of a row that the slot has passed. With the sabotage, the audit
+/// still expects that receipt.
 #[test]
 fn a_failover_exempts_the_unprocessed_rows_from_the_audit() {
     let unreplicated_receipt = [WRITE_ORDERS, Read(50), Check, Read(50), RunSink, RunStore, Flush];
@@ -291,8 +319,9 @@ fn a_failover_exempts_the_unprocessed_rows_from_the_audit() {
     );
 }
 
-/// The relay notices a filtered row only through PostgreSQL's count of inserts. If it reads that count after the snapshot, the count
-/// can include a row that the snapshot lacks, and nothing later prompts the relay to record that row as processed.
+/// The relay notices a filtered row only through PostgreSQL's count of inserts. If it reads that
+/// count after the snapshot, the count can include a row that the snapshot lacks, and nothing later
+/// prompts the relay to record that row as processed.
 #[test]
 fn the_statistics_are_read_before_the_snapshot() {
     assert_caught(
@@ -302,8 +331,9 @@ fn the_statistics_are_read_before_the_snapshot() {
     );
 }
 
-/// The relay stores its progress as a database snapshot, together with the time at which it last saw events. A newer snapshot can replace
-/// one that is not stored yet, and must then take over that time. The sabotage drops the time instead.
+/// The relay stores its progress as a database snapshot, together with the time at which it last
+/// saw events. A newer snapshot can replace one that is not stored yet, and must then take over
+/// that time. The sabotage drops the time instead.
 #[test]
 fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     let history =
@@ -311,7 +341,8 @@ fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     assert_caught(Fault::DropEventTime, Published, &[&history]);
 }
 
-/// The sabotage streams the row that the slot has under the table's old name, before the gap is backfilled.
+/// The sabotage streams the row that the slot has under the table's old name, before the gap is
+/// backfilled.
 #[test]
 fn a_renamed_table_holds_its_backlog_behind_its_gap() {
     assert_caught(
@@ -327,7 +358,8 @@ fn rows_wait_behind_a_gap_while_a_column_is_missing() {
     assert_caught(Fault::StreamPastBlockedGap, Order, &[&GAP, &[RenameColumn(Orders), Run]]);
 }
 
-/// A *drain* delivers what the slot still holds before a switch to polling. The sabotage lets those rows overtake the gap.
+/// A *drain* delivers what the slot still holds before a switch to polling. The sabotage lets those
+/// rows overtake the gap.
 #[test]
 fn rows_wait_behind_a_gap_during_a_drain() {
     assert_caught(
@@ -337,8 +369,9 @@ fn rows_wait_behind_a_gap_during_a_drain() {
     );
 }
 
-/// The relay discards a transaction that pgoutput protocol 2 streams before its commit. If it has outbox rows, the relay must
-/// reconnect with protocol 1 to read it again, which the sabotage omits.
+/// The relay discards a transaction that pgoutput protocol 2 streams before its commit. If it has
+/// outbox rows, the relay must reconnect with protocol 1 to read it again, which the sabotage
+/// omits.
 #[test]
 fn a_streamed_transaction_with_rows_is_read_again() {
     assert_caught(
@@ -348,8 +381,9 @@ fn a_streamed_transaction_with_rows_is_read_again() {
     );
 }
 
-/// After DDL, protocol 2 can omit a table's rows from an open transaction. The first sabotage ignores the catalog change, and the
-/// second does not check the catalog after the commit. Both thus discard the transaction as if it had no outbox rows.
+/// After DDL, protocol 2 can omit a table's rows from an open transaction. The first sabotage
+/// ignores the catalog change, and the second does not check the catalog after the commit. Both
+/// thus discard the transaction as if it had no outbox rows.
 #[test]
 fn a_streamed_transaction_that_overlaps_ddl_is_read_again() {
     let history = [Run, Bulk(0), Rewrite(Orders), Insert(0, Orders, 0, Event), Commit(0), Read(50)];
@@ -357,7 +391,8 @@ fn a_streamed_transaction_that_overlaps_ddl_is_read_again() {
     assert_caught(Fault::SkipCommitCheck, Published, &[&history]);
 }
 
-/// Another client advances the slot between the relay's two connections. The sabotage accepts the new position.
+/// Another client advances the slot between the relay's two connections. The sabotage accepts the
+/// new position.
 #[test]
 fn a_slot_that_moves_during_the_fallback_to_protocol_1_is_detected() {
     assert_caught(

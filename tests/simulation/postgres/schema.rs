@@ -1,6 +1,8 @@
-//! Describes the three outbox tables of the PostgreSQL simulation as a production `Catalog`, and builds its configurations.
+//! Describes the three outbox tables of the PostgreSQL simulation as a production `Catalog`, and
+//! builds its configurations.
 //!
-//! `Orders` and `Legacy` are configured by name, and `Tenant` by a pattern. Arrays of three are indexed by `TableId`.
+//! `Orders` and `Legacy` are configured by name, and `Tenant` by a pattern. Arrays of three are
+//! indexed by `TableId`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -21,8 +23,8 @@ const TEXT_OID: u32 = 25;
 const TIMESTAMPTZ_OID: u32 = 1184;
 const XID8_OID: u32 = 5069;
 
-/// One table in the server's catalog. The simulated server numbers its DDL statements consecutively, and `published_by` and
-/// `version` hold such numbers.
+/// One table in the server's catalog. The simulated server numbers its DDL statements
+/// consecutively, and `published_by` and `version` hold such numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Definition {
     pub exists: bool,
@@ -31,7 +33,8 @@ pub struct Definition {
     pub lacks_column: bool,
     /// Whether the relay's role lacks `SELECT` on the table.
     pub lacks_grant: bool,
-    /// The number of the DDL statement that added the table to the publication, or `None` if it is not published.
+    /// The number of the DDL statement that added the table to the publication, or `None` if it is
+    /// not published.
     pub published_by: Option<u64>,
     /// The ID of the last transaction that added the table to the publication or removed it.
     pub publication_xid: u64,
@@ -50,7 +53,8 @@ pub struct Settings {
     pub streams_large_transactions: bool,
 }
 
-/// A table, whether it is renamed, whether it lacks a required column, and whether it lacks its grant.
+/// A table, whether it is renamed, whether it lacks a required column, and whether it lacks its
+/// grant.
 type TableVariant = (TableId, bool, bool, bool);
 
 thread_local! {
@@ -77,7 +81,8 @@ impl TableId {
         format!("{name}{}", if is_renamed { "_new" } else { "" })
     }
 
-    /// Returns the table's cached production description. It lacks the publication's details, which [`Settings::catalog`] adds.
+    /// Returns the table's cached production description. It lacks the publication's details, which
+    /// [`Settings::catalog`] adds.
     pub fn describe(self, definition: Definition) -> Arc<Table> {
         let variant =
             (self, definition.is_renamed, definition.lacks_column, definition.lacks_grant);
@@ -94,7 +99,8 @@ impl Settings {
             let legacy = if self.omits_legacy { "" } else { "public.legacy, " };
             let mode = if self.polls { "table" } else { "wal" };
             let large = if self.streams_large_transactions { "stream" } else { "spill" };
-            // The sink's type is irrelevant, because the simulation replaces its client with a model of RabbitMQ.
+            // The sink's type is irrelevant, because the simulation replaces its client with a
+            // model of RabbitMQ.
             let text = format!(
                 "source: {{postgres: {{url: unused, slot: simulation, mode: {mode}, large_transactions: {large}, tables: [public.{orders}, {legacy}'public.tenant_*']}}}}
 sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
@@ -106,7 +112,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         CONFIGS.with_borrow_mut(|cache| Rc::clone(cache.entry(self).or_insert_with(parse)))
     }
 
-    /// Returns whether the configuration includes the table under the name that it has in `definition`.
+    /// Returns whether the configuration includes the table under the name that it has in
+    /// `definition`.
     pub fn includes_table(self, table: TableId, definition: Definition) -> bool {
         match table {
             TableId::Orders => definition.is_renamed == self.lists_new_name,
@@ -115,8 +122,9 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         }
     }
 
-    /// Returns the catalog of the configured tables. `known` has the OIDs of the tables in the relay's stored state. If such a table is
-    /// no longer configured, the catalog lists it as `unconfigured`.
+    /// Returns the catalog of the configured tables. `known` has the OIDs of the tables in the
+    /// relay's stored state. If such a table is no longer configured, the catalog lists it as
+    /// `unconfigured`.
     pub fn catalog(self, definitions: &[Definition; 3], known: &[u32]) -> Catalog {
         let mut catalog = Catalog::of([]);
         catalog.signature = catalog_signature(definitions);
@@ -133,8 +141,9 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
             };
 
             let mut table = Table::clone(&id.describe(definition));
-            // The relay detects a gap by the table's *fingerprint*, which changes whenever the table leaves or rejoins the publication.
-            // `coverage_xids` has the transaction that made the last such change.
+            // The relay detects a gap by the table's *fingerprint*, which changes whenever the
+            // table leaves or rejoins the publication. `coverage_xids` has the
+            // transaction that made the last such change.
             table.coverage_xids = vec![definition.publication_xid as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
             list.insert(id.oid(), Arc::new(table));
@@ -142,8 +151,9 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         catalog
     }
 
-    /// Whether every table that is configured by name exists, and the publication covers every configured table. Only `Orders` is
-    /// checked for the first condition, which fails if its name differs from the one in the configuration.
+    /// Whether every table that is configured by name exists, and the publication covers every
+    /// configured table. Only `Orders` is checked for the first condition, which fails if its
+    /// name differs from the one in the configuration.
     pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
         let is_complete = |(id, definition): (TableId, Definition)| {
             let is_needed = definition.exists && self.includes_table(id, definition);
@@ -159,7 +169,8 @@ pub fn catalog_signature(definitions: &[Definition; 3]) -> String {
     format!("{:?}", definitions.map(|it| it.version))
 }
 
-/// Builds the JSON that the catalog query would return for this table, and parses it with the production code.
+/// Builds the JSON that the catalog query would return for this table, and parses it with the
+/// production code.
 fn build_table((id, is_renamed, lacks_column, lacks_grant): TableVariant) -> Arc<Table> {
     let payload = if lacks_column { "body" } else { "payload" };
     // Each column has a name, a type OID, a `typcategory` and a default.
@@ -174,7 +185,8 @@ fn build_table((id, is_renamed, lacks_column, lacks_grant): TableVariant) -> Arc
     }
     columns.push(("created_at", TIMESTAMPTZ_OID, "D", Some("now()")));
 
-    // The constant fields here and in `description` are required by the parser. They describe plain columns of an ordinary table.
+    // The constant fields here and in `description` are required by the parser. They describe plain
+    // columns of an ordinary table.
     let column = |(number, (name, type_oid, category, default)): (
         i16,
         (&str, u32, &str, Option<&str>),
@@ -194,7 +206,8 @@ fn build_table((id, is_renamed, lacks_column, lacks_grant): TableVariant) -> Arc
     let mut catalog = Catalog::of([]);
     catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();
     let table = catalog.tables.into_values().next().unwrap();
-    // The production code must agree with the model on whether a required column is missing, and whether there is an order column.
+    // The production code must agree with the model on whether a required column is missing, and
+    // whether there is an order column.
     assert_eq!(
         (table.check_shape().is_err(), table.order_column.is_some()),
         (lacks_column, id.has_order_column())

@@ -1,11 +1,15 @@
-//! Models a PostgreSQL server for the simulation: transactions, snapshots, a WAL and one replication slot.
+//! Models a PostgreSQL server for the simulation: transactions, snapshots, a WAL and one
+//! replication slot.
 //!
-//! A committed transaction is one WAL record, and the data is the result of applying all records. A failover therefore
-//! truncates the WAL and replays it. Arrays of three have one element per outbox table, indexed by `TableId`.
+//! A committed transaction is one WAL record, and the data is the result of applying all records. A
+//! failover therefore truncates the WAL and replays it. Arrays of three have one element per outbox
+//! table, indexed by `TableId`.
 //!
-//! A table may have an *order column*, `seq`, which numbers its rows in insertion order. A row of `RowKind::Filtered` is excluded by
-//! the publication's row filter, and one of `RowKind::WithoutXid` has NULL in the column `xid`, which records the inserting transaction.
-//! A table's `Definition` has a `published_by` while the table is in the publication, and `lacks_column` if a required column is missing.
+//! A table may have an *order column*, `seq`, which numbers its rows in insertion order. A row of
+//! `RowKind::Filtered` is excluded by the publication's row filter, and one of
+//! `RowKind::WithoutXid` has NULL in the column `xid`, which records the inserting transaction.
+//! A table's `Definition` has a `published_by` while the table is in the publication, and
+//! `lacks_column` if a required column is missing.
 
 use std::rc::Rc;
 
@@ -25,7 +29,8 @@ use crate::store::MemoryStore;
 const RECORD_BYTES: u64 = 16;
 const FIRST_XID: u64 = 1000;
 
-/// An index into [`Server::rows`]. It is also the event's ID, and the value of the order column `seq`.
+/// An index into [`Server::rows`]. It is also the event's ID, and the value of the order column
+/// `seq`.
 pub type RowId = usize;
 
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +41,8 @@ pub struct Row {
     pub writer_xid: u64,
     /// The table at the time of the insert, by which the walsender decodes the row.
     pub definition: Definition,
-    /// Whether DDL changed the table between the start of the transaction and this insert. If pgoutput streams the transaction before
-    /// its commit (protocol 2), it omits such a row.
+    /// Whether DDL changed the table between the start of the transaction and this insert. If
+    /// pgoutput streams the transaction before its commit (protocol 2), it omits such a row.
     pub follows_ddl: bool,
 }
 
@@ -141,7 +146,8 @@ impl Server {
 
     /// Identifies the current run of the server, which changes with every restart.
     pub fn server_run(&self) -> ServerRun {
-        // Runs are only compared with each other, so a constant and the number of restarts can stand in for the real identifiers.
+        // Runs are only compared with each other, so a constant and the number of restarts can
+        // stand in for the real identifiers.
         ServerRun::new("started", &self.restarts.to_string())
     }
 
@@ -156,7 +162,8 @@ impl Server {
             .collect();
         running.sort_unstable();
         let list: Vec<_> = running.iter().map(u64::to_string).collect();
-        // The text of a snapshot is `xmin:xmax:running`. `xmin` can be 0, because `xmax` and the list alone determine what is visible.
+        // The text of a snapshot is `xmin:xmax:running`. `xmin` can be 0, because `xmax` and the
+        // list alone determine what is visible.
         Progress::from_snapshot(
             format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap(),
         )
@@ -186,8 +193,9 @@ impl Server {
 
     /// Returns whether `progress` counts the row as processed, which production decides in SQL.
     ///
-    /// Progress consists of a snapshot and a *horizon*, a transaction ID before which all rows are processed. A row is processed if the
-    /// snapshot sees the transaction in its `xid` column, or if its `xmin` precedes the horizon. A horizon of 0 covers no row.
+    /// Progress consists of a snapshot and a *horizon*, a transaction ID before which all rows are
+    /// processed. A row is processed if the snapshot sees the transaction in its `xid` column,
+    /// or if its `xmin` precedes the horizon. A horizon of 0 covers no row.
     pub fn is_processed(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
         let row = &self.rows[id];
         let horizon = progress.effective_horizon();
@@ -227,9 +235,11 @@ impl Server {
         xid
     }
 
-    /// Runs a DDL statement, and returns whether it changed the table. `change` gets the definition and the statement's number.
+    /// Runs a DDL statement, and returns whether it changed the table. `change` gets the definition
+    /// and the statement's number.
     ///
-    /// `is_exclusive` says that the statement needs an exclusive lock, so it does nothing while the table has writers.
+    /// `is_exclusive` says that the statement needs an exclusive lock, so it does nothing while the
+    /// table has writers.
     pub fn alter(
         &mut self,
         table: TableId,
@@ -247,8 +257,9 @@ impl Server {
         if has_changed {
             self.ddl_statements += 1;
             let xid = self.assign_xid();
-            // `published_by` is the number of the DDL statement that added the table to the publication, so it differs if this statement
-            // adds or removes the table. `publication_xid` is the transaction that last did either.
+            // `published_by` is the number of the DDL statement that added the table to the
+            // publication, so it differs if this statement adds or removes the table.
+            // `publication_xid` is the transaction that last did either.
             let publication_xid = if after.published_by == before.published_by {
                 before.publication_xid
             } else {
@@ -266,8 +277,9 @@ impl Server {
         has_changed
     }
 
-    /// Inserts a row in the connection's transaction, or commits it immediately if `connection` is `None`. Does nothing if
-    /// the table is unusable, the connection is committing, or another transaction has written the same key.
+    /// Inserts a row in the connection's transaction, or commits it immediately if `connection` is
+    /// `None`. Does nothing if the table is unusable, the connection is committing, or another
+    /// transaction has written the same key.
     pub fn insert(
         &mut self,
         connection: Option<Connection>,
@@ -282,7 +294,8 @@ impl Server {
                 .iter()
                 .any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
         };
-        // The inserting connection must not be committing, and no other connection may hold the lock on the key.
+        // The inserting connection must not be committing, and no other connection may hold the
+        // lock on the key.
         let is_blocked = self.open.iter().enumerate().any(|(index, transaction)| {
             transaction.as_ref().is_some_and(|transaction| {
                 if Some(index) == connection {
@@ -334,7 +347,8 @@ impl Server {
         })
     }
 
-    /// Writes the commit record, but leaves the transaction invisible, as while it waits for a synchronous standby.
+    /// Writes the commit record, but leaves the transaction invisible, as while it waits for a
+    /// synchronous standby.
     pub fn start_commit(&mut self, connection: Connection) {
         if let Some(open) = self.open[connection].as_mut().filter(|it| !it.has_commit_record) {
             open.has_commit_record = true;
@@ -357,7 +371,8 @@ impl Server {
         }
     }
 
-    /// Creates or replaces the slot, and returns its position. Open transactions commit first, as PostgreSQL waits for them.
+    /// Creates or replaces the slot, and returns its position. Open transactions commit first, as
+    /// PostgreSQL waits for them.
     pub fn create_slot(&mut self) -> Lsn {
         self.commit_all();
         self.execute(Change::Other);
@@ -365,15 +380,17 @@ impl Server {
         self.wal_end()
     }
 
-    /// Restarts the server with only the first `records` records of its WAL. Losing records stands for a failover, and begins a new
-    /// timeline. Transaction IDs above the highest surviving one will be assigned again.
+    /// Restarts the server with only the first `records` records of its WAL. Losing records stands
+    /// for a failover, and begins a new timeline. Transaction IDs above the highest surviving
+    /// one will be assigned again.
     pub fn restart(&mut self, records: usize) {
         if records < self.wal.len() {
             self.timeline += 1;
         }
         self.wal.truncate(records);
         let end = self.wal_end();
-        // The slot forgets its positions in the lost WAL. `untagged` rounds a tagged position up to the LSN that it stands for.
+        // The slot forgets its positions in the lost WAL. `untagged` rounds a tagged position up to
+        // the LSN that it stands for.
         self.slot_positions.retain(|position| untagged(*position) <= end);
 
         self.data = Data::default();

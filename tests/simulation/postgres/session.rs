@@ -1,14 +1,17 @@
-//! Replaces the relay's driver in the PostgreSQL simulation: connects the production core to the modeled source, sink and store.
+//! Replaces the relay's driver in the PostgreSQL simulation: connects the production core to the
+//! modeled source, sink and store.
 //!
-//! A session applies the simulation's actions one at a time, and checks the stored progress whenever the database changes.
-//! After the last action comes the *drain*: rounds without faults, until the relay has finished all its work.
+//! A session applies the simulation's actions one at a time, and checks the stored progress
+//! whenever the database changes. After the last action comes the *drain*: rounds without faults,
+//! until the relay has finished all its work.
 //!
-//! The [`World`] has the modeled server, the clock and the remaining actions. Its `coverage` records which noteworthy
-//! situations the run has reached. The [`Process`] has what the relay keeps in memory between sessions. A [`Checked`] result
-//! fails if a check is violated.
+//! The [`World`] has the modeled server, the clock and the remaining actions. Its `coverage`
+//! records which noteworthy situations the run has reached. The [`Process`] has what the relay
+//! keeps in memory between sessions. A [`Checked`] result fails if a check is violated.
 //!
-//! A stream's `guard` runs the production `Tracker`. One *check* of the guard is a series of queries that verify the publication's coverage
-//! and may store a *checkpoint*, which is the relay's progress. `run_next_query` runs one of these queries, and returns whether more follow.
+//! A stream's `guard` runs the production `Tracker`. One *check* of the guard is a series of
+//! queries that verify the publication's coverage and may store a *checkpoint*, which is the
+//! relay's progress. `run_next_query` runs one of these queries, and returns whether more follow.
 //! With `Execution::Complete`, the query suffers no fault.
 
 mod open;
@@ -46,8 +49,9 @@ const CLOSE_ROUNDS: usize = 4;
 
 /// One round of work for every component. [`Action::Run`] performs three.
 ///
-/// `Survey` advances the measurement of each pinned table, and `Wait` advances the clock by milliseconds. `Check` lets the
-/// guard complete a check. `Flush` reports the position to the slot, or stores a backfill's cursor.
+/// `Survey` advances the measurement of each pinned table, and `Wait` advances the clock by
+/// milliseconds. `Check` lets the guard complete a check. `Flush` reports the position to the slot,
+/// or stores a backfill's cursor.
 const RUN_ROUND: [Action; 7] = [
     Action::Read(LARGE_READ_MESSAGES),
     Action::RunSink,
@@ -76,8 +80,9 @@ enum Source {
 
 /// The position that must be durable before the events of a store job may be confirmed.
 ///
-/// The in-memory store expects a [`Log`], to which it appends each write and which it then asks for the barrier. Here the session
-/// writes the WAL record itself after the job, so this type ignores the append, and returns a position that was computed in advance.
+/// The in-memory store expects a [`Log`], to which it appends each write and which it then asks for
+/// the barrier. Here the session writes the WAL record itself after the job, so this type ignores
+/// the append, and returns a position that was computed in advance.
 struct Barrier(Position);
 
 pub struct Session<'a, 'h> {
@@ -111,8 +116,8 @@ impl Log for Barrier {
 }
 
 impl Barrier {
-    /// Returns the end of the WAL after the next store job, which adds one record if `is_write`. Only an ordinary streaming session waits
-    /// for barriers, so the others get position zero.
+    /// Returns the end of the WAL after the next store job, which adds one record if `is_write`.
+    /// Only an ordinary streaming session waits for barriers, so the others get position zero.
     fn for_next_job(action: progress::SessionAction, world: &World<'_>, is_write: bool) -> Self {
         let end = server::record_lsn(world.server.wal.len() + usize::from(is_write));
         Self(if action == progress::SessionAction::Stream { end } else { Lsn::ZERO }.into())
@@ -139,11 +144,13 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Applies one action. Returns an [`Exit`] if the action itself ends the session, as a crash does.
+    /// Applies one action. Returns an [`Exit`] if the action itself ends the session, as a crash
+    /// does.
     fn apply(&mut self, action: Action) -> Checked<Option<Exit>> {
         let wal_length = self.world.server.wal.len();
         let restarts = self.world.server.restarts;
-        // The world applies the action to the server and the clock first. The `match` below then applies it to the relay.
+        // The world applies the action to the server and the clock first. The `match` below then
+        // applies it to the relay.
         if let Some(exit) = self.world.apply(action) {
             return Ok(Some(exit));
         }
@@ -173,8 +180,9 @@ impl Session<'_, '_> {
             (Action::Survey, Source::Stream(stream)) => stream.guard.step_surveys(world),
             (Action::RunSink, _) => self.run_sink()?,
             (Action::RunStore, _) => self.run_store()?,
-            // The database's standby receives the whole WAL, and the store reports that position to the core as durable. This applies only
-            // with `is_synchronized`, which means that the walsender sends only what the standby has.
+            // The database's standby receives the whole WAL, and the store reports that position to
+            // the core as durable. This applies only with `is_synchronized`, which
+            // means that the walsender sends only what the standby has.
             (Action::ReportDurable, Source::Stream(_))
                 if world.is_synchronized && self.fence.permits_writes(&world.server) =>
             {
@@ -185,8 +193,9 @@ impl Session<'_, '_> {
             (Action::Wait(_), _) => self.tick()?,
             (Action::LoseSource, _) => self.lose_source()?,
             (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,
-            // The reader halts at rows of a table that the configuration does not name. `Heal` has just ended all faults and repaired
-            // the configuration, so the operator restarts the relay.
+            // The reader halts at rows of a table that the configuration does not name. `Heal` has
+            // just ended all faults and repaired the configuration, so the operator
+            // restarts the relay.
             (Action::Heal, Source::Stream(stream)) if stream.is_halted => {
                 return Ok(Some(Exit::Process));
             }
@@ -197,16 +206,19 @@ impl Session<'_, '_> {
         }
 
         if let Source::Stream(stream) = &mut self.source {
-            // If a check has been requested and the guard is idle, pass the request on to the tracker.
+            // If a check has been requested and the guard is idle, pass the request on to the
+            // tracker.
             stream.guard.forward_check_request(self.world);
-            // While the publication omits a table, the checkpoint need not keep up, so `check_complete` must ignore the events so far.
+            // While the publication omits a table, the checkpoint need not keep up, so
+            // `check_complete` must ignore the events so far.
             if stream.guard.permit.coverage_gap.is_some() {
                 stream.last_event_end = None;
             }
         }
 
         let server = &self.world.server;
-        // Check the rows if the database may have changed. A commit that only becomes visible writes no WAL record.
+        // Check the rows if the database may have changed. A commit that only becomes visible
+        // writes no WAL record.
         let may_differ = (wal_length, restarts) != (server.wal.len(), server.restarts)
             || matches!(action, Action::Commit(_));
         if may_differ {
@@ -241,8 +253,8 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Reads from the source, and gives the core as many batches as it accepts. A batch must hold a share of the window, but sizes are
-    /// not modeled, so each reserves one byte.
+    /// Reads from the source, and gives the core as many batches as it accepts. A batch must hold a
+    /// share of the window, but sizes are not modeled, so each reserves one byte.
     fn read(&mut self, limit: usize) -> Checked {
         self.read_source(limit);
         while self.effects.end.is_none()
@@ -292,7 +304,8 @@ impl Session<'_, '_> {
         self.step(Input::SourceEnded(Failure::transient("connection lost")))
     }
 
-    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
+    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the
+    /// core the reports.
     fn run_sink(&mut self) -> Checked {
         let mut client = self.client.0.lock();
         // `conditions` are the faults that are in effect, such as an outage of the broker.
@@ -309,7 +322,8 @@ impl Session<'_, '_> {
         if has_reports { self.step(Input::SinkReports) } else { Ok(()) }
     }
 
-    /// Tells the world which events the broker has written since the last call, so that it can check their delivery.
+    /// Tells the world which events the broker has written since the last call, so that it can
+    /// check their delivery.
     fn observe_sink(&mut self) -> Checked {
         for observation in self.client.0.lock().observations.drain(..) {
             if let Observation::Written(message) = observation {
@@ -327,7 +341,8 @@ impl Session<'_, '_> {
                 Some(StoreAnswer::Recorded)
             } else if self.fence.permits_writes(&self.world.server) {
                 if let StoreJob::Remove(places, _) = &job {
-                    // If receipts were lost, these events must become exempt from the audit before their parked rows disappear.
+                    // If receipts were lost, these events must become exempt from the audit before
+                    // their parked rows disappear.
                     self.world.exempt_parked(places);
                 }
                 // The job changes a copy of the store, which is then committed as a WAL record.
@@ -360,8 +375,9 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Returns why the drain needs another round, or `None` if it is complete. Also runs `pgoutbox recover` if the table `Legacy`
-    /// stays pinned. That table has neither an identity column nor an `xid` column, so the relay cannot backfill it automatically.
+    /// Returns why the drain needs another round, or `None` if it is complete. Also runs `pgoutbox
+    /// recover` if the table `Legacy` stays pinned. That table has neither an identity column
+    /// nor an `xid` column, so the relay cannot backfill it automatically.
     fn end_drain_round(&mut self) -> Option<&'static str> {
         let server = &self.world.server;
         let is_idle = self.wal_length == server.wal.len();
@@ -386,7 +402,8 @@ impl Session<'_, '_> {
             ),
             (self.core.unsettled() > 0 || !server.data.parked.rows.is_empty(), "events remain"),
             (
-                // The relay *tags* a confirmed position by subtracting a few bytes, which `untagged` adds back.
+                // The relay *tags* a confirmed position by subtracting a few bytes, which
+                // `untagged` adds back.
                 server.slot_positions.last().copied().map(untagged) != Some(server.wal_end()),
                 "the slot does not advance",
             ),
@@ -394,7 +411,8 @@ impl Session<'_, '_> {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    /// Checks after the drain that the checkpoint is not older than the last event, and that every row is delivered.
+    /// Checks after the drain that the checkpoint is not older than the last event, and that every
+    /// row is delivered.
     fn check_complete(&self) -> Checked {
         if let Source::Stream(stream) = &self.source {
             // The model uses the end of the WAL as its clock, so the checkpoint's time is an LSN.
@@ -408,11 +426,13 @@ impl Session<'_, '_> {
         self.world.check_complete()
     }
 
-    /// Ends the session as the core has decided. After a lost source, the process keeps only the position to resume from.
+    /// Ends the session as the core has decided. After a lost source, the process keeps only the
+    /// position to resume from.
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         if let SessionEnd::SourceLost(_) = end {
             *self.process = Process::default();
-            // The core also returns the receipts that it has not had stored yet. They must be stored before reading resumes after their events.
+            // The core also returns the receipts that it has not had stored yet. They must be
+            // stored before reading resumes after their events.
             let (position, unrecorded_receipts) = self.core.resume_point();
             self.world
                 .coverage
@@ -433,13 +453,15 @@ impl Session<'_, '_> {
         Ok(if matches!(end, SessionEnd::Reopen) { Exit::Session } else { Exit::Process })
     }
 
-    /// Stores the final checkpoint. That write adds to the WAL, so the core then gets final batches, which only advance its position.
+    /// Stores the final checkpoint. That write adds to the WAL, so the core then gets final
+    /// batches, which only advance its position.
     fn close(&mut self) -> Checked {
         let Source::Stream(stream) = &mut self.source else { return Ok(()) };
         stream.guard.close(self.world);
         for _ in 0..CLOSE_ROUNDS {
             let Source::Stream(stream) = &mut self.source else { unreachable!() };
-            // The tracker sets `final_position`, the last position to confirm, once it is ready for a clean stop.
+            // The tracker sets `final_position`, the last position to confirm, once it is ready for
+            // a clean stop.
             while stream.guard.effects.final_position.is_none()
                 && stream.guard.run_next_query(self.world, Execution::Complete)
             {}

@@ -1,12 +1,13 @@
-//! Models a replication connection for the PostgreSQL simulation: a walsender that decodes the modeled WAL, and a reader
-//! that passes its messages through the production `StreamState`.
+//! Models a replication connection for the PostgreSQL simulation: a walsender that decodes the
+//! modeled WAL, and a reader that passes its messages through the production `StreamState`.
 //!
-//! With pgoutput protocol 2, a large transaction is *streamed* in blocks before it commits. The reader discards these
-//! blocks, and reconnects with protocol 1 if they may contain events.
+//! With pgoutput protocol 2, a large transaction is *streamed* in blocks before it commits. The
+//! reader discards these blocks, and reconnects with protocol 1 if they may contain events.
 //!
-//! The `World` is the simulation's whole state. Its `coverage` counts the rare situations that were `Reached`, and its
-//! `server.slot_positions` lists every position that the slot has had. `world.print` and `world.trace` write to the run's debug log.
-//! `record_lsn` converts the index of a WAL record to its LSN, and `record_at` does the reverse.
+//! The `World` is the simulation's whole state. Its `coverage` counts the rare situations that were
+//! `Reached`, and its `server.slot_positions` lists every position that the slot has had.
+//! `world.print` and `world.trace` write to the run's debug log. `record_lsn` converts the index of
+//! a WAL record to its LSN, and `record_at` does the reverse.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,26 +36,32 @@ enum Message {
 }
 
 pub struct Stream {
-    /// The model of the task that drives the tracker. It takes the reader's reports, and supplies its permits.
+    /// The model of the task that drives the tracker. It takes the reader's reports, and supplies
+    /// its permits.
     pub guard: Guard,
     /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
-    /// The session was only to empty the slot before a switch to polling, and has reached that point.
+    /// The session was only to empty the slot before a switch to polling, and has reached that
+    /// point.
     is_drained: bool,
-    /// The session must end, because a row arrived under a name that its table no longer has. The name is part of the ordering key.
+    /// The session must end, because a row arrived under a name that its table no longer has. The
+    /// name is part of the ordering key.
     pub has_failed: bool,
-    /// The end of the last transaction with events. When the simulation ends, it checks that the relay's stored progress has reached this
-    /// position. The session sets it to `None` while the publication omits a table, which turns that check off.
+    /// The end of the last transaction with events. When the simulation ends, it checks that the
+    /// relay's stored progress has reached this position. The session sets it to `None` while
+    /// the publication omits a table, which turns that check off.
     pub last_event_end: Option<Lsn>,
     pub timeline: u32,
     progress: StreamState,
-    /// How often the server had restarted when the connection was made. Another restart breaks the connection.
+    /// How often the server had restarted when the connection was made. Another restart breaks the
+    /// connection.
     restarts: u32,
     /// The index of the next WAL record to decode.
     next_record: usize,
     /// The transactions of which this walsender has sent a block.
     streamed_xids: Vec<u32>,
-    /// The reader has reconnected, and waits until the tracker has verified that the slot did not move meanwhile.
+    /// The reader has reconnected, and waits until the tracker has verified that the slot did not
+    /// move meanwhile.
     is_reconnecting: bool,
     /// The last position that the walsender has sent.
     sent: Lsn,
@@ -101,7 +108,8 @@ impl Stream {
         let mut changes = Vec::new();
         self.progress.set_permit(Arc::clone(&self.guard.permit));
         for _ in 0..limit {
-            // A change of the pgoutput protocol needs a new connection, which is made only between transactions.
+            // A change of the pgoutput protocol needs a new connection, which is made only between
+            // transactions.
             if let (None, Some(protocol)) = (self.open, self.progress.next_protocol()) {
                 self.reconnect(world, protocol);
             }
@@ -125,7 +133,8 @@ impl Stream {
             self.messages.pop_front();
         }
 
-        // Between transactions, the core may advance over WAL without events, as far as the guard has verified the publication.
+        // Between transactions, the core may advance over WAL without events, as far as the guard
+        // has verified the publication.
         if self.open.is_none() && !self.is_halted {
             changes.extend(
                 self.progress
@@ -140,7 +149,8 @@ impl Stream {
     /// Sends a standby status update.
     pub fn flush(&mut self, world: &mut World<'_>) {
         self.progress.set_permit(Arc::clone(&self.guard.permit));
-        // If receipts could not be stored, the position gets a tag that tells this to the next process.
+        // If receipts could not be stored, the position gets a tag that tells this to the next
+        // process.
         let lacks_receipts = !world.discarded_receipts.is_empty();
         let position = self.progress.flush_position(self.guard.confirmed, lacks_receipts);
         self.progress.set_flushed(position);
@@ -150,7 +160,8 @@ impl Stream {
             && world.server.slot_positions.last().is_some_and(|slot| *slot < position)
         {
             world.trace(("flushed", position));
-            // WAL records are aligned to 8 bytes. The relay tags a position that it has not stored by making it unaligned.
+            // WAL records are aligned to 8 bytes. The relay tags a position that it has not stored
+            // by making it unaligned.
             world.coverage.record_if(Reached::Tagged, !position.as_u64().is_multiple_of(8));
             world.server.slot_positions.push(position);
         }
@@ -167,7 +178,8 @@ impl Stream {
         if self.is_connected(world) && std::mem::take(&mut world.moves_slot_at_reconnect) {
             // Another client advances the slot between the two connections.
             world.server.slot_positions.push(world.server.wal_end());
-            // Tell the checks that the relay has reason to distrust the slot, and that no row so far is certain to be streamed.
+            // Tell the checks that the relay has reason to distrust the slot, and that no row so
+            // far is certain to be streamed.
             world.was_slot_disturbed = true;
             world.record_rows_missed_by_slot_from(Lsn::ZERO);
         }
@@ -193,7 +205,8 @@ impl Stream {
         let record = server.wal.get(self.next_record)?;
         let xid = record.xid as u32;
         let (ids, end) = match &record.change {
-            // `Bulk` is an open transaction that has outgrown the decoder's memory, and `Inserts` is a commit.
+            // `Bulk` is an open transaction that has outgrown the decoder's memory, and `Inserts`
+            // is a commit.
             server::Change::Bulk(ids) => (ids, None),
             _ if !self.streamed_xids.contains(&xid) => return None,
             server::Change::Inserts(ids) => {
@@ -216,13 +229,15 @@ impl Stream {
         Some(block.into_iter().flatten().collect())
     }
 
-    /// Copies the reader's report to the guard, and passes on the reader's request for a check of the database, if it has made one.
+    /// Copies the reader's report to the guard, and passes on the reader's request for a check of
+    /// the database, if it has made one.
     fn report_to_guard(&mut self) {
         let request = self.progress.share_report(&mut self.guard.report);
         self.guard.request_check(request);
     }
 
-    /// Queues the next transaction that has published rows, or else a keepalive for the skipped record.
+    /// Queues the next transaction that has published rows, or else a keepalive for the skipped
+    /// record.
     fn decode(&mut self, world: &mut World<'_>) {
         let server = &mut world.server;
         if let Some(messages) = self.decode_streamed_block(server) {
@@ -263,7 +278,8 @@ impl Stream {
         }
     }
 
-    /// Handles one message, and appends its changes. Returns false if the reader has to wait and try the message again.
+    /// Handles one message, and appends its changes. Returns false if the reader has to wait and
+    /// try the message again.
     fn receive(
         &mut self,
         world: &mut World<'_>,
@@ -272,7 +288,8 @@ impl Stream {
     ) -> bool {
         match message {
             Message::Begin(transaction) => {
-                // A transaction is refused only if it lies beyond the point up to which the slot was to be emptied.
+                // A transaction is refused only if it lies beyond the point up to which the slot
+                // was to be emptied.
                 self.is_drained =
                     !self.progress.admit_transaction(transaction.commit_lsn, || world.now.instant);
                 let next_ordinal = 0;
@@ -306,7 +323,8 @@ impl Stream {
         true
     }
 
-    /// Handles an Insert message. Returns false if the row has to wait for the tracker, or the session has failed.
+    /// Handles an Insert message. Returns false if the row has to wait for the tracker, or the
+    /// session has failed.
     fn insert(&mut self, world: &mut World<'_>, id: RowId, changes: &mut Vec<Change>) -> bool {
         let server::Row { table, definition, .. } = world.server.rows[id];
         let current = world.server.data.tables[table as usize];
@@ -314,14 +332,17 @@ impl Stream {
         if !world.settings.includes_table(table, definition)
             && !world.settings.includes_table(table, current)
         {
-            // The configuration has neither the table's name at the insert nor its current one. The table `Orders` is configured by
-            // name, so it must have been renamed, and the reader halts. The reader also halts if the table has left the publication.
-            // Otherwise the table was removed from the configuration on purpose, and the reader skips its rows.
+            // The configuration has neither the table's name at the insert nor its current one. The
+            // table `Orders` is configured by name, so it must have been renamed, and
+            // the reader halts. The reader also halts if the table has left the publication.
+            // Otherwise the table was removed from the configuration on purpose, and the reader
+            // skips its rows.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));
             } else {
-                // Tell the checks that the slot will not deliver this row, and that its order is not guaranteed.
+                // Tell the checks that the slot will not deliver this row, and that its order is
+                // not guaranteed.
                 world.facts[id].is_only_in_table = true;
                 world.facts[id].is_unordered = true;
             }
@@ -333,8 +354,9 @@ impl Stream {
         let table = known.unwrap_or_else(|| table.describe(definition));
         let (transaction, ordinal, has_events) = self.open.as_mut().unwrap();
         let event = world.server.event(id, &table);
-        // A row is *gated* if it needs the tracker's permission, for example because its table may have a gap that the row would
-        // overtake. `admit` says whether the current permit gives that permission.
+        // A row is *gated* if it needs the tracker's permission, for example because its table may
+        // have a gap that the row would overtake. `admit` says whether the current permit
+        // gives that permission.
         if self.progress.is_gated(oid, &event, transaction) {
             if !self.progress.admit(world.now.instant, oid, &event, transaction) {
                 world
@@ -348,7 +370,8 @@ impl Stream {
             }
         }
 
-        // After a backfill, the slot may repeat its events. `Change::Overlap` tells the core whether this event is one of them.
+        // After a backfill, the slot may repeat its events. `Change::Overlap` tells the core
+        // whether this event is one of them.
         if let Some(change) = self.progress.on_insert(oid, event, transaction.commit_lsn) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.record_if(Reached::Overlap, is_backfilled);

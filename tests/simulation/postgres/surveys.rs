@@ -1,8 +1,9 @@
-//! Runs the production `Survey` state machine against the PostgreSQL model, in place of its background task and SQL.
+//! Runs the production `Survey` state machine against the PostgreSQL model, in place of its
+//! background task and SQL.
 //!
-//! A survey examines a pinned table once its open writers have finished. It either *measures* the range of rows to
-//! backfill, or takes an *inventory* of the unprocessed rows, to see whether the stream has delivered them all.
-//! In the model, a row's ID is also the value of its order column.
+//! A survey examines a pinned table once its open writers have finished. It either *measures* the
+//! range of rows to backfill, or takes an *inventory* of the unprocessed rows, to see whether the
+//! stream has delivered them all. In the model, a row's ID is also the value of its order column.
 
 use std::sync::Arc;
 
@@ -23,15 +24,16 @@ pub struct Surveys(Vec<Job>);
 /// The survey of one table.
 struct Job {
     request: SurveyRequest,
-    /// The table's progress when the survey began. The model finds the unprocessed rows with it, because it cannot run the request's SQL.
+    /// The table's progress when the survey began. The model finds the unprocessed rows with it,
+    /// because it cannot run the request's SQL.
     progress: Progress,
     survey: Survey,
     outcome: SurveyOutcome,
 }
 
 impl Surveys {
-    /// Starts the `wanted` surveys that are missing, cancels all others, and returns the current outcome of each.
-    /// A failed survey reports its failure once, and starts again.
+    /// Starts the `wanted` surveys that are missing, cancels all others, and returns the current
+    /// outcome of each. A failed survey reports its failure once, and starts again.
     pub fn sync(
         &mut self,
         state: &State,
@@ -56,15 +58,17 @@ impl Surveys {
         outcomes
     }
 
-    /// Advances each unfinished survey by a step, and returns whether there was any. `is_same_server` is false if the server
-    /// has restarted or failed over during the session, which fails the surveys.
+    /// Advances each unfinished survey by a step, and returns whether there was any.
+    /// `is_same_server` is false if the server has restarted or failed over during the session,
+    /// which fails the surveys.
     pub fn step(&mut self, world: &mut World<'_>, is_same_server: bool) -> bool {
         let mut was_running = false;
         for job in self.0.iter_mut().filter(|job| !job.outcome.is_final()) {
             let table = &job.request.table;
             let now = world.now.instant;
             let id = TableId::from_oid(table.oid);
-            // This is the table as the catalog has it now. A rename or a revoked grant would make the survey's real queries fail.
+            // This is the table as the catalog has it now. A rename or a revoked grant would make
+            // the survey's real queries fail.
             let current = id.describe(world.server.data.tables[id as usize]);
             job.outcome = if is_same_server && current.name == table.name && current.may_select() {
                 job.step(world)
@@ -96,9 +100,11 @@ impl Job {
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {
-                // A row whose `xid` column is NULL is judged by its `xmin`, so a table rewrite makes it look unprocessed even if it was
-                // delivered long ago. If it is sent again, the later rows of its key must follow, or consumers would be left with an
-                // old event. The range then extends to the table's last row.
+                // A row whose `xid` column is NULL is judged by its `xmin`, so a table rewrite
+                // makes it look unprocessed even if it was delivered long ago. If
+                // it is sent again, the later rows of its key must follow, or consumers would be
+                // left with an old event. The range then extends to the table's
+                // last row.
                 let repeats_keys = self.request.may_repeat_keys()
                     && rows.iter().any(|it| server.rows[*it].kind == RowKind::WithoutXid);
                 let last = if repeats_keys {
@@ -110,19 +116,23 @@ impl Job {
                     rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
                 self.survey.on_measured(BackfillTarget {
                     range: if id.has_order_column() { range } else { None },
-                    // Without an order column, no range can describe the rows, so this flag says that there are some to send.
+                    // Without an order column, no range can describe the rows, so this flag says
+                    // that there are some to send.
                     has_unordered: !id.has_order_column() && !rows.is_empty(),
-                    // Every transaction that can have inserted a row within the range precedes this ID.
+                    // Every transaction that can have inserted a row within the range precedes this
+                    // ID.
                     writers_before: progress.snapshot.xmax,
                     progress,
                     repeats_keys,
-                    // `rows` is only a count for progress reports. `leftovers` applies only to a status column, which is not modeled.
+                    // `rows` is only a count for progress reports. `leftovers` applies only to a
+                    // status column, which is not modeled.
                     rows: None,
                     leftovers: None,
                 })
             }
-            // The digests are hashes by which the rows are recognized in the stream. The relay can compare them once the stream has reached
-            // `end`, a position after the commits of all these rows. Without rows, it need not wait, so `end` is zero.
+            // The digests are hashes by which the rows are recognized in the stream. The relay can
+            // compare them once the stream has reached `end`, a position after the
+            // commits of all these rows. Without rows, it need not wait, so `end` is zero.
             SurveyStep::Inventory => SurveyOutcome::Inventory {
                 progress,
                 end: if rows.is_empty() { Lsn::ZERO } else { server.wal_end() },

@@ -1,14 +1,19 @@
-//! Runs one *history*, or list of actions, of the PostgreSQL simulation, and holds everything that outlives a relay process.
+//! Runs one *history*, or list of actions, of the PostgreSQL simulation, and holds everything that
+//! outlives a relay process.
 //!
-//! [`World`] applies the actions of the application, the server and the operator, and restarts the relay's processes and
-//! sessions. After the history comes the *drain*: all faults end, and the relay must finish its work in a limited number of rounds.
+//! [`World`] applies the actions of the application, the server and the operator, and restarts the
+//! relay's processes and sessions. After the history comes the *drain*: all faults end, and the
+//! relay must finish its work in a limited number of rounds.
 //!
-//! There are three outbox tables. `Orders` is configured by name. So is `Legacy`, which lacks the columns for an automatic
-//! backfill. `Tenant` matches a configured pattern, and does not exist at first.
+//! There are three outbox tables. `Orders` is configured by name. So is `Legacy`, which lacks the
+//! columns for an automatic backfill. `Tenant` matches a configured pattern, and does not exist at
+//! first.
 //!
-//! `server.slot_positions` lists every position that the slot has had, and is empty if there is no usable slot. The *epoch* is a counter
-//! in the stored state that each takeover raises. `server.execute(Change::State(state, epoch))` commits a write of that state, and
-//! `prepare_receipts` records in a state from when rows need receipts. The *checks* compare the relay's behavior with its guarantees.
+//! `server.slot_positions` lists every position that the slot has had, and is empty if there is no
+//! usable slot. The *epoch* is a counter in the stored state that each takeover raises.
+//! `server.execute(Change::State(state, epoch))` commits a write of that state, and
+//! `prepare_receipts` records in a state from when rows need receipts. The *checks* compare the
+//! relay's behavior with its guarantees.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -40,8 +45,9 @@ use crate::sinks::{Conditions, SharedClient};
 const DRAIN_ROUND: [Action; 4] = [Action::Heal, Action::Run, Action::Wait(600_000), Action::Run];
 const MAX_DRAIN_ROUNDS: usize = 40;
 
-// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers, in which case it does nothing.
-// `alter` passes the table's definition and the statement's serial number to a closure, and returns whether the table has changed.
+// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers, in
+// which case it does nothing. `alter` passes the table's definition and the statement's serial
+// number to a closure, and returns whether the table has changed.
 const EXCLUSIVE_LOCK: bool = true;
 const NO_EXCLUSIVE_LOCK: bool = false;
 
@@ -59,10 +65,12 @@ pub struct World<'h> {
     pub facts: Vec<RowFacts>,
     /// The row that was delivered last, by table OID and key.
     pub last_records: BTreeMap<(u32, Key), RowId>,
-    /// Whether the walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Parked events survive a failover
-    /// only with that setting. It is therefore on in every history that writes poison events, which get parked.
+    /// Whether the walsender sends only what the standby has, as `synchronized_standby_slots`
+    /// ensures. Parked events survive a failover only with that setting. It is therefore on in
+    /// every history that writes poison events, which get parked.
     pub is_synchronized: bool,
-    /// The slot was replaced, moved or invalidated, or the server has failed over. Only then may the relay distrust the slot's position.
+    /// The slot was replaced, moved or invalidated, or the server has failed over. Only then may
+    /// the relay distrust the slot's position.
     pub was_slot_disturbed: bool,
     /// A failover has lost WAL records.
     pub has_lost_commits: bool,
@@ -70,13 +78,15 @@ pub struct World<'h> {
     pub moves_slot_at_reconnect: bool,
     pub stores_receipts: bool,
     pub fails_next_receipt_write: bool,
-    /// The receipts that the current process could not write, and whose rows the stored state does not exempt yet.
+    /// The receipts that the current process could not write, and whose rows the stored state does
+    /// not exempt yet.
     pub discarded_receipts: DiscardedReceipts,
     /// The current process has discarded receipts at some time.
     pub has_discarded_receipts: bool,
     /// The noteworthy situations that this run has reached.
     pub coverage: Coverage<Reached>,
-    /// The end of the WAL at the switch to polling. The relay must stream up to here before it drops the slot.
+    /// The end of the WAL at the switch to polling. The relay must stream up to here before it
+    /// drops the slot.
     polls_from: Lsn,
     history: &'h [Action],
     actions_taken: usize,
@@ -88,14 +98,17 @@ pub struct World<'h> {
 /// What a process keeps between its sessions.
 #[derive(Default)]
 pub struct Process {
-    /// The hashes of the events that its consecutive sessions have backfilled, by which it recognizes them if the slot repeats them.
+    /// The hashes of the events that its consecutive sessions have backfilled, by which it
+    /// recognizes them if the slot repeats them.
     pub backfilled_digests: VecDeque<u64>,
-    /// The fencing epoch of its last session, and the run of the server (the period between two restarts) in which that took place.
+    /// The fencing epoch of its last session, and the run of the server (the period between two
+    /// restarts) in which that took place.
     pub last_session: Option<(u32, ServerRun)>,
     pub resume: Option<Resume>,
 }
 
-/// Where the next session can resume after a lost connection, if the timeline and the fencing epoch are unchanged.
+/// Where the next session can resume after a lost connection, if the timeline and the fencing epoch
+/// are unchanged.
 pub struct Resume {
     pub timeline: u32,
     pub epoch: u32,
@@ -111,7 +124,8 @@ pub struct Summary {
     pub trace: u64,
 }
 
-/// Runs a history and its drain. Returns the first violated check as an error, which includes a panic.
+/// Runs a history and its drain. Returns the first violated check as an error, which includes a
+/// panic.
 pub fn run(history: &[Action], prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
@@ -134,7 +148,8 @@ impl<'h> World<'h> {
             now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
             server: Server::new(),
             settings: Settings {
-                // `Bulk` writes so many rows that pgoutput streams the transaction before its commit.
+                // `Bulk` writes so many rows that pgoutput streams the transaction before its
+                // commit.
                 streams_large_transactions: history.iter().any(|it| matches!(it, Action::Bulk(_))),
                 ..Settings::default()
             },
@@ -167,7 +182,8 @@ impl<'h> World<'h> {
         let mut state = State::default();
         state.checkpoint.position = self.server.create_slot();
         state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        // `reconcile` has registered the tables in the state. New tables start pinned, but these are empty and need no backfill.
+        // `reconcile` has registered the tables in the state. New tables start pinned, but these
+        // are empty and need no backfill.
         for oid in state.table_oids() {
             state.unpin(oid, &self.server.current_progress());
         }
@@ -178,8 +194,9 @@ impl<'h> World<'h> {
         self.server.replicated_records = self.server.wal.len();
     }
 
-    /// Starts a relay process, and opens sessions as its supervisor would. Returns `Exit::Process` when the process ends, or
-    /// `Exit::Drained` when the drain is complete. `Exit::Session` only ends one session, after which the next is opened.
+    /// Starts a relay process, and opens sessions as its supervisor would. Returns `Exit::Process`
+    /// when the process ends, or `Exit::Drained` when the drain is complete. `Exit::Session`
+    /// only ends one session, after which the next is opened.
     fn run_process(&mut self) -> Checked<Exit> {
         self.discarded_receipts = DiscardedReceipts::default();
         self.has_discarded_receipts = false;
@@ -220,7 +237,8 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Applies an action of the application, the server or the operator. Returns an [`Exit`] if it ends the relay's process.
+    /// Applies an action of the application, the server or the operator. Returns an [`Exit`] if it
+    /// ends the relay's process.
     pub fn apply(&mut self, action: Action) -> Option<Exit> {
         let server = &mut self.server;
         let settings = self.settings;
@@ -236,11 +254,13 @@ impl<'h> World<'h> {
             Action::Rollback(connection) => server.end_transaction(connection, ROLLBACK),
             Action::StartCommit(connection) => server.start_commit(connection),
             Action::Delete(nth) => {
-                // `nth` counts from the end of the visible rows, and wraps around if there are fewer.
+                // `nth` counts from the end of the visible rows, and wraps around if there are
+                // fewer.
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
                 if let Some((id, _)) = nth_wrapping(rows.into_iter().rev(), nth) {
                     server.execute(Change::Delete(id));
-                    // A backfill cannot read a deleted row, so the checks allow later rows to overtake it.
+                    // A backfill cannot read a deleted row, so the checks allow later rows to
+                    // overtake it.
                     self.facts[id].is_unordered = true;
                 }
             }
@@ -264,22 +284,25 @@ impl<'h> World<'h> {
                     it.lacks_grant = !it.lacks_grant;
                 });
             }
-            // A rewrite gives every row a new `xmin`. Raising `version` only makes `alter` see a changed table.
+            // A rewrite gives every row a new `xmin`. Raising `version` only makes `alter` see a
+            // changed table.
             Action::Rewrite(table) => {
                 if server.alter(table, EXCLUSIVE_LOCK, |it, _| it.version += 1) {
                     server.execute(Change::Rewrite(table));
                 }
             }
             Action::CrashServer(lost_updates) => {
-                // The slot loses its latest confirmations, but keeps the position at which it was created. The argument of `restart`
-                // is the number of WAL records that survive, which here is all of them.
+                // The slot loses its latest confirmations, but keeps the position at which it was
+                // created. The argument of `restart` is the number of WAL records
+                // that survive, which here is all of them.
                 server
                     .slot_positions
                     .truncate(server.slot_positions.len().saturating_sub(lost_updates).max(1));
                 server.restart(server.wal.len());
             }
             Action::Failover(lag, has_slot) => {
-                // The standby lacks the last `lag` WAL records, except for those that are known to be replicated.
+                // The standby lacks the last `lag` WAL records, except for those that are known to
+                // be replicated.
                 let records = server.wal.len().saturating_sub(lag).max(server.replicated_records);
                 if records < server.wal.len() {
                     self.has_lost_commits = true;
@@ -289,9 +312,11 @@ impl<'h> World<'h> {
                     server.slot_positions.clear();
                 }
                 server.restart(records);
-                // The promoted standby's slot can be ahead of its stored state, so the relay may think that another client moved the slot.
+                // The promoted standby's slot can be ahead of its stored state, so the relay may
+                // think that another client moved the slot.
                 self.was_slot_disturbed = true;
-                // A pending switch to polling is no longer expected to stream up to a position of the old primary.
+                // A pending switch to polling is no longer expected to stream up to a position of
+                // the old primary.
                 self.polls_from = Lsn::ZERO;
             }
             Action::Restore => {
@@ -363,7 +388,8 @@ impl<'h> World<'h> {
         self.settings.catalog(&self.server.data.tables, &state.table_oids())
     }
 
-    /// Returns the stored state as every command reads it: without its progress if it was restored from a dump.
+    /// Returns the stored state as every command reads it: without its progress if it was restored
+    /// from a dump.
     pub fn stored_state(&self) -> State {
         let state = &self.server.data.state;
         let is_original_database = !self.server.data.is_restored;
@@ -374,7 +400,8 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Writes the state under a new epoch, which fences any running session. Returns the ID of that transaction.
+    /// Writes the state under a new epoch, which fences any running session. Returns the ID of that
+    /// transaction.
     pub fn take_over(&mut self, state: State) -> u64 {
         self.server.execute(Change::State(state, self.server.data.epoch + 1))
     }
@@ -393,8 +420,8 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Creates a new slot if the old one is lost, as after `recover`, or if the relay has switched to polling. Polling itself
-    /// is not modeled, so the relay switches back immediately.
+    /// Creates a new slot if the old one is lost, as after `recover`, or if the relay has switched
+    /// to polling. Polling itself is not modeled, so the relay switches back immediately.
     fn repair_slot(&mut self) {
         let mut state = self.stored_state();
         if self.server.slot_positions.is_empty() && state.checkpoint.source == Source::Slot {
@@ -407,20 +434,23 @@ impl<'h> World<'h> {
         let was_lost = self.server.slot_positions.is_empty();
         self.settings.polls = false;
         state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        // The new slot may repeat rows that a backfill reads. `u64::MAX` says that the end of this overlap is not known yet.
+        // The new slot may repeat rows that a backfill reads. `u64::MAX` says that the end of this
+        // overlap is not known yet.
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
         self.prepare_receipts(&mut state);
-        // The state is written twice: before the slot is created, and then with the new slot's position.
+        // The state is written twice: before the slot is created, and then with the new slot's
+        // position.
         self.take_over(state.clone());
         state.attach_slot(self.server.create_slot());
         self.take_over(state);
-        // A lost slot may have missed any row. A slot that was dropped for polling must have delivered the rows before the switch.
+        // A lost slot may have missed any row. A slot that was dropped for polling must have
+        // delivered the rows before the switch.
         self.record_rows_missed_by_slot_from(if was_lost { Lsn::ZERO } else { self.polls_from });
         self.coverage.record(Reached::NewSlot);
     }
 
-    /// Records that the slot will not deliver the rows committed from `position` on, so the checks excuse their loss if the
-    /// application deletes them.
+    /// Records that the slot will not deliver the rows committed from `position` on, so the checks
+    /// excuse their loss if the application deletes them.
     pub fn record_rows_missed_by_slot_from(&mut self, position: Lsn) {
         for record in self.server.wal.iter().skip(record_at(position)) {
             if let Change::Inserts(ids) = &record.change {
@@ -462,7 +492,8 @@ impl<'h> World<'h> {
         drained > 0 && drained.is_multiple_of(DRAIN_ROUND.len())
     }
 
-    /// Returns the next action of the history or the drain. Fails with `unfinished_reason` if the drain takes too long.
+    /// Returns the next action of the history or the drain. Fails with `unfinished_reason` if the
+    /// drain takes too long.
     pub fn next_action(&mut self, unfinished_reason: &str) -> Checked<Action> {
         let action = match self.actions_taken.checked_sub(self.history.len()) {
             None => self.history[self.actions_taken],

@@ -1,11 +1,12 @@
 //! Simulates the two waits around a resend's queries.
 //!
-//! Before a query, the resend waits until the transactions that the slot has streamed are visible, or it would miss
-//! their rows. After listing keys or rows, it may wait until the table's existing rows (its *backlog*) are confirmed, or
-//! it would overtake them. The methods return whether the resender can continue, and an error if a check is violated.
+//! Before a query, the resend waits until the transactions that the slot has streamed are visible,
+//! or it would miss their rows. After listing keys or rows, it may wait until the table's existing
+//! rows (its *backlog*) are confirmed, or it would overtake them. The methods return whether the
+//! resender can continue, and an error if a check is violated.
 //!
-//! `resender.machine` is the production state machine, which requests each query as a *step*. `world` holds the simulated database and
-//! clock.
+//! `resender.machine` is the production state machine, which requests each query as a *step*.
+//! `world` holds the simulated database and clock.
 
 use std::time::Duration;
 
@@ -49,9 +50,11 @@ impl Session<'_, '_> {
     /// Starts a wait, which ends immediately if its condition already holds.
     pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
         if let Awaited::Visibility { xids, .. } = &awaited {
-            // The model gives backfilled rows `FOREIGN_XID`, a transaction ID of another server, as after a restore. That transaction
-            // never becomes visible, so a real polling relay that waited for it would hang. In the simulation, the new session after
-            // the backfill would end the wait and hide that bug, so the wait itself counts as a violation.
+            // The model gives backfilled rows `FOREIGN_XID`, a transaction ID of another server, as
+            // after a restore. That transaction never becomes visible, so a real
+            // polling relay that waited for it would hang. In the simulation, the new session after
+            // the backfill would end the wait and hide that bug, so the wait itself counts as a
+            // violation.
             let is_endless = xids.contains(&FOREIGN_XID);
             // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
@@ -59,7 +62,8 @@ impl Session<'_, '_> {
         self.continue_wait(PendingStep { awaited, deadline: self.world.now.instant + TIMEOUT })
     }
 
-    /// Completes the step if its condition holds, fails it after its deadline, and otherwise keeps it pending.
+    /// Completes the step if its condition holds, fails it after its deadline, and otherwise keeps
+    /// it pending.
     pub(super) fn continue_wait(&mut self, pending: PendingStep) -> Checked<bool> {
         let now = self.world.now.instant;
         let situation = match pending.awaited {
@@ -75,7 +79,8 @@ impl Session<'_, '_> {
             Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
             Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
         };
-        // Count this kind of wait, so that the test can assert that its random runs exercise both kinds.
+        // Count this kind of wait, so that the test can assert that its random runs exercise both
+        // kinds.
         self.world.coverage.record(situation);
 
         if now < pending.deadline {
@@ -86,19 +91,22 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
-    /// Passes the result of a query to the resender. If `awaits_backlog` is set, it first waits until the table's backlog is confirmed.
+    /// Passes the result of a query to the resender. If `awaits_backlog` is set, it first waits
+    /// until the table's backlog is confirmed.
     pub(super) fn finish_listing(
         &mut self,
         result: Listing,
         awaits_backlog: bool,
     ) -> Checked<bool> {
-        // Scripted tests use this setting to skip the wait, so that first deliveries and resent events mix.
+        // Scripted tests use this setting to skip the wait, so that first deliveries and resent
+        // events mix.
         if !awaits_backlog || self.world.has_setting(Setting::ResendDuringBacklog) {
             self.return_listing(result);
             return Ok(true);
         }
 
-        // Event IDs count from 0 in commit order, so the backlog is all events up to the newest existing row.
+        // Event IDs count from 0 in commit order, so the backlog is all events up to the newest
+        // existing row.
         let deleted = &self.world.resend.deleted;
         let newest_row = (0..self.world.wal.visible_events()).rfind(|id| !deleted.contains(id));
         let events = newest_row.map_or(0, |id| id + 1);

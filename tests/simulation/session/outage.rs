@@ -1,10 +1,12 @@
-//! Runs the actions `Outage` and `LongOutage` of a simulated session, and checks the invariants of an outage: the relay
-//! is `blocked`, and parks nothing until the slot's lag exceeds the WAL budget.
+//! Runs the actions `Outage` and `LongOutage` of a simulated session, and checks the invariants of
+//! an outage: the relay is `blocked`, and parks nothing until the slot's lag exceeds the WAL
+//! budget.
 //!
-//! `self.world` holds the simulated database and brokers. Its `conditions` are the brokers' current faults, and its
-//! `coverage` counts the situations that were reached. If its condition is false, `ensure!` returns a violation of the check
-//! in its first argument.
-//! `Action::Run` commits the pending events, and lets the source, the sinks and the store do their work.
+//! `self.world` holds the simulated database and brokers. Its `conditions` are the brokers' current
+//! faults, and its `coverage` counts the situations that were reached. If its condition is false,
+//! `ensure!` returns a violation of the check in its first argument.
+//! `Action::Run` commits the pending events, and lets the source, the sinks and the store do their
+//! work.
 
 use std::time::Duration;
 
@@ -22,11 +24,12 @@ const KEY_COUNT: u8 = 3;
 const ROUND_DURATION: Duration = Duration::from_secs(11);
 
 impl Session<'_, '_> {
-    /// Makes every destination fail, commits `events` events for `broker`, and checks that the relay is blocked and has
-    /// parked nothing. The topics of `broker` become unavailable, and the other broker goes down. If `is_down` is set,
-    /// `broker` goes down too.
+    /// Makes every destination fail, commits `events` events for `broker`, and checks that the
+    /// relay is blocked and has parked nothing. The topics of `broker` become unavailable, and
+    /// the other broker goes down. If `is_down` is set, `broker` goes down too.
     ///
-    /// Returns `false` if nothing was checked, because `broker` has no topic, the relay was busy, or the session ended.
+    /// Returns `false` if nothing was checked, because `broker` has no topic, the relay was busy,
+    /// or the session ended.
     pub(super) fn run_outage(
         &mut self,
         broker: Broker,
@@ -52,8 +55,8 @@ impl Session<'_, '_> {
         // Let the core process what the sinks report about these faults.
         self.take_reports()?;
 
-        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which the relay holds an event before it would
-        // park it.
+        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which
+        // the relay holds an event before it would park it.
         self.world
             .wal
             .uncommitted
@@ -62,7 +65,8 @@ impl Session<'_, '_> {
             self.apply(Action::Run)?;
             self.wait(ROUND_DURATION)?;
         }
-        // An earlier action may have added a Kafka partition. The relay ends its session to adopt that, and nothing can then be checked.
+        // An earlier action may have added a Kafka partition. The relay ends its session to adopt
+        // that, and nothing can then be checked.
         if !self.core.is_running() {
             return Ok(false);
         }
@@ -75,18 +79,21 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
-    /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay must then park the events
-    /// and confirm them, unless its policy is to halt, its store is too small, or a lookahead is probing the destinations behind a full
-    /// window. A lookahead discards the events that it reads, so this session cannot confirm them.
+    /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay
+    /// must then park the events and confirm them, unless its policy is to halt, its store is
+    /// too small, or a lookahead is probing the destinations behind a full window. A lookahead
+    /// discards the events that it reads, so this session cannot confirm them.
     pub(super) fn run_long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
         if !self.run_outage(broker, events, is_down)? {
             return Ok(());
         }
 
-        // Parking writes WAL itself, so the relay allows it only a tenth of the WAL that was written during the outage.
+        // Parking writes WAL itself, so the relay allows it only a tenth of the WAL that was
+        // written during the outage.
         //
-        // - After `WAL_BUDGET` bytes of WAL, that allowance covers one event. The earlier events of its key must be parked with it to keep
-        //   their order, so at most the events of one key are parked.
+        // - After `WAL_BUDGET` bytes of WAL, that allowance covers one event. The earlier events of
+        //   its key must be parked with it to keep their order, so at most the events of one key
+        //   are parked.
         // - After a hundred times as much WAL, the allowance covers all events.
         let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
         for (wal_bytes, max_parked) in
@@ -101,7 +108,8 @@ impl Session<'_, '_> {
             ensure!(Outage, self.world.store.rows.len() <= max_parked, "parking exceeded its cap");
         }
 
-        // `Refused("halt")` configures the routes with `refused: halt`, and `SmallStore` sets a low limit on parked events.
+        // `Refused("halt")` configures the routes with `refused: halt`, and `SmallStore` sets a low
+        // limit on parked events.
         if self.world.has_setting(Setting::Refused("halt")) {
             ensure!(Outage, self.world.store.rows.is_empty(), "events were parked behind a halt");
         } else if self.core.is_running()
@@ -124,15 +132,17 @@ impl Session<'_, '_> {
     /// Checks that the confirmed position has passed every committed event.
     pub(super) fn expect_confirmed(&self) -> Checked {
         let confirmed = self.world.wal.events_before(self.effects.confirm);
-        // `facts` has one entry for each committed event. Events are numbered from 0, so the count `confirmed` is also the number of the
-        // first unconfirmed one. `Isolation` is the check that undeliverable events do not hold back the confirmed position.
+        // `facts` has one entry for each committed event. Events are numbered from 0, so the count
+        // `confirmed` is also the number of the first unconfirmed one. `Isolation` is the
+        // check that undeliverable events do not hold back the confirmed position.
         let committed = self.world.facts.len();
         ensure!(Isolation, confirmed == committed, "event {confirmed} holds the stream");
         Ok(())
     }
 
-    /// Returns whether the relay has no work left and no fault is active. That includes that no other process has taken over, that the
-    /// stream has read every event, and that no backfill (`table_read`) is running.
+    /// Returns whether the relay has no work left and no fault is active. That includes that no
+    /// other process has taken over, that the stream has read every event, and that no backfill
+    /// (`table_read`) is running.
     pub(super) fn is_idle_and_healthy(&self) -> bool {
         let world = &*self.world;
         self.unfinished_work().is_none()

@@ -1,4 +1,5 @@
-//! Runs the actions `Pause` and `Resume` of a simulated session, and checks that a paused sink is handed no event.
+//! Runs the actions `Pause` and `Resume` of a simulated session, and checks that a paused sink is
+//! handed no event.
 
 use pgoutbox::internals::relay::{Input, PausedSink};
 
@@ -29,8 +30,8 @@ impl Session<'_, '_> {
         self.core.set_pauses(&pauses);
     }
 
-    /// Checks that the core's last step has offered nothing to a paused sink. If the core calls the paused sinks drained, their clients
-    /// must have nothing left to transmit.
+    /// Checks that the core's last step has offered nothing to a paused sink. If the core calls the
+    /// paused sinks drained, their clients must have nothing left to transmit.
     pub(super) fn check_pauses(&self) -> Checked {
         let is_drained = self.core.are_paused_sinks_drained();
         for broker in Broker::ALL {

@@ -1,9 +1,10 @@
-//! Runs the action `ExpectSteadyCatchUp` of a simulated session. It checks that no key starves and that the confirmed
-//! position keeps moving while the destinations accept events.
+//! Runs the action `ExpectSteadyCatchUp` of a simulated session. It checks that no key starves and
+//! that the confirmed position keeps moving while the destinations accept events.
 //!
-//! The checks at the end of a simulation cannot see either fault, because both disappear once the backlog is delivered.
-//! Time is counted in *rounds*. In one round, the source, each sink and the store answer once.
-//! `ensure!` returns a violation of the kind that it names first, unless its condition holds.
+//! The checks at the end of a simulation cannot see either fault, because both disappear once the
+//! backlog is delivered. Time is counted in *rounds*. In one round, the source, each sink and the
+//! store answer once. `ensure!` returns a violation of the kind that it names first, unless its
+//! condition holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,17 +16,19 @@ use crate::checks::{Checked, ensure};
 
 /// A key that waits for more rounds than this is starving.
 const MAX_ROUNDS_WITHOUT_DELIVERY: usize = 6;
-/// The confirmed position may stand still for this many rounds. It must wait for the slowest event of a transaction,
-/// and for receipts.
+/// The confirmed position may stand still for this many rounds. It must wait for the slowest event
+/// of a transaction, and for receipts.
 const MAX_ROUNDS_WITHOUT_CONFIRMATION: usize = 10;
 
 impl Session<'_, '_> {
-    /// Runs rounds until the brokers have written every event, and checks both limits after each round.
+    /// Runs rounds until the brokers have written every event, and checks both limits after each
+    /// round.
     pub(super) fn expect_steady_catch_up(&mut self) -> Checked {
         let mut rounds_without_delivery = BTreeMap::<Key, usize>::new();
         let mut rounds_without_confirmation = 0;
-        // `world.facts` has one entry for each committed event, and `world.messages` has what the brokers have written.
-        // `effects.confirm` is the position that the core has confirmed.
+        // `world.facts` has one entry for each committed event, and `world.messages` has what the
+        // brokers have written. `effects.confirm` is the position that the core has
+        // confirmed.
         while self.world.facts.iter().any(|facts| !facts.is_written) {
             let earlier_message_count = self.world.messages.len();
             let earlier_position = self.effects.confirm;
@@ -60,15 +63,16 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Advances the clock by one tick, reports the store's writes as durable, and lets the source, sinks and store work.
+    /// Advances the clock by one tick, reports the store's writes as durable, and lets the source,
+    /// sinks and store work.
     fn run_round(&mut self) -> Checked {
         self.wait(TICK_INTERVAL)?;
         self.apply(Action::ReportDurable)?;
         self.apply(Action::Run)
     }
 
-    /// Returns the keys of the undelivered events that the relay has read or parked. An unread event waits for room in the
-    /// window, and is not starving.
+    /// Returns the keys of the undelivered events that the relay has read or parked. An unread
+    /// event waits for room in the window, and is not starving.
     fn keys_with_undelivered_events(&self) -> BTreeSet<Key> {
         let events = self.world.wal.events.iter().zip(&self.world.facts);
         // `stream.events` is the range of events that this session has read.

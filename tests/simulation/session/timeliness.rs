@@ -1,9 +1,10 @@
-//! Runs the action `Isolate` of a simulated session. It checks that a degraded destination delays other events only
-//! once and briefly, and is not flooded with retries.
+//! Runs the action `Isolate` of a simulated session. It checks that a degraded destination delays
+//! other events only once and briefly, and is not flooded with retries.
 //!
-//! A destination is *degraded* if it hangs, is slow, throttles, or fails for some keys while its broker is up.
-//! `Action::Run` lets the source, the sinks and the store answer. `ensure!(Timeliness, …)` returns a violation of that
-//! check unless its condition holds. `world.facts` has what is known about each committed event, indexed by its ID.
+//! A destination is *degraded* if it hangs, is slow, throttles, or fails for some keys while its
+//! broker is up. `Action::Run` lets the source, the sinks and the store answer.
+//! `ensure!(Timeliness, …)` returns a violation of that check unless its condition holds.
+//! `world.facts` has what is known about each committed event, indexed by its ID.
 
 use std::time::Duration;
 
@@ -20,11 +21,12 @@ const SECOND: Duration = Duration::from_secs(1);
 const HEALTHY_KEY: Key = 0;
 
 impl Session<'_, '_> {
-    /// Degrades `topic`, and runs the check for that kind of degradation. The check is skipped if the relay is busy or has
-    /// another fault.
+    /// Degrades `topic`, and runs the check for that kind of degradation. The check is skipped if
+    /// the relay is busy or has another fault.
     pub(super) fn check_isolation(&mut self, topic: Topic, degradation: Degradation) -> Checked {
         self.apply(Action::Run)?;
-        // Healthy events are expected to wait if the store has room for only three events, the rate is limited, or a rejection halts.
+        // Healthy events are expected to wait if the store has room for only three events, the rate
+        // is limited, or a rejection halts.
         let delaying_settings = [Setting::SmallStore, Setting::RateLimit, Setting::Refused("halt")];
         if !self.is_idle_and_healthy()
             || delaying_settings.into_iter().any(|it| self.world.has_setting(it))
@@ -44,7 +46,8 @@ impl Session<'_, '_> {
             }
             Degradation::Throttles if is_webhook => {
                 let event_count = 70;
-                // A throttling destination accepts several events per tick, so the clock needs finer steps.
+                // A throttling destination accepts several events per tick, so the clock needs
+                // finer steps.
                 self.check_slow_destination(topic, event_count, TICK_INTERVAL / 10)?;
             }
             Degradation::FailsKeys(_) if is_webhook => self.check_failing_keys(topic)?,
@@ -55,14 +58,15 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Overfills the window with events for the hanging `topic`, and then sends one event to each of the other topics. Only
-    /// the first of those may have to wait for the sink's timeout.
+    /// Overfills the window with events for the hanging `topic`, and then sends one event to each
+    /// of the other topics. Only the first of those may have to wait for the sink's timeout.
     fn check_hanging_destination(&mut self, topic: Topic) -> Checked {
         let window = self.world.config.source.limits().window_events;
         let excess_events = 8;
         self.commit_events_for_keys(vec![NO_KEY; window + excess_events], topic);
-        // The first healthy event waits until the hanging requests time out, plus a margin in which the relay opens the circuit breaker
-        // and frees the window. From then on, a further event for the hanging topic must not delay the others.
+        // The first healthy event waits until the hanging requests time out, plus a margin in which
+        // the relay opens the circuit breaker and frees the window. From then on, a further
+        // event for the hanging topic must not delay the others.
         for (topic_offset, max_delay) in
             [(1, RESPONSE_TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)]
         {
@@ -74,8 +78,9 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Sends `count` events to a slow or throttling `topic`, advancing the clock by `step` at a time. The topic makes
-    /// progress, so the relay must neither park nor become blocked, and must retry at most every second event.
+    /// Sends `count` events to a slow or throttling `topic`, advancing the clock by `step` at a
+    /// time. The topic makes progress, so the relay must neither park nor become blocked, and
+    /// must retry at most every second event.
     fn check_slow_destination(&mut self, topic: Topic, count: usize, step: Duration) -> Checked {
         let last_id = self.commit_events_for_keys(vec![NO_KEY; count], topic);
         for id in last_id + 1 - count..=last_id {
@@ -87,7 +92,8 @@ impl Session<'_, '_> {
         let SharedClient(client_state) = &self.clients[Broker::of_topic(topic) as usize];
         let requests = client_state.lock().requests;
         let allowed_retries = count / 2;
-        // The relay adapts its number of concurrent requests by trial and error, for which it gets this fixed allowance.
+        // The relay adapts its number of concurrent requests by trial and error, for which it gets
+        // this fixed allowance.
         let allowed_probing_requests = 80;
         ensure!(
             Timeliness,
@@ -97,10 +103,11 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Makes the webhook fail for three keys. Another key must stay timely, and the failing retries must not be mistaken
-    /// for an outage.
+    /// Makes the webhook fail for three keys. Another key must stay timely, and the failing retries
+    /// must not be mistaken for an outage.
     fn check_failing_keys(&mut self, topic: Topic) -> Checked {
-        // The relay assumes an outage only if no destination works. Kafka goes down so that this decision depends on the webhook alone.
+        // The relay assumes an outage only if no destination works. Kafka goes down so that this
+        // decision depends on the webhook alone.
         self.apply(Action::BrokerDown(Broker::Kafka))?;
         // Keys from 5 up fail, and keys 5, 6 and 7 get one event each.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(5)))?;
@@ -116,10 +123,12 @@ impl Session<'_, '_> {
             // The relay has two rounds to learn that only some keys fail.
             ensure!(Timeliness, round < 2 || !self.is_blocked(), "a key's repeats are an outage");
         }
-        // The failing events must be parked by now, so that the confirmed position has passed every event.
+        // The failing events must be parked by now, so that the confirmed position has passed every
+        // event.
         self.expect_confirmed()?;
 
-        // Key 5 recovers. Its event must be retried within a backoff of 30 s and a small margin, although the other two keys still fail.
+        // Key 5 recovers. Its event must be retried within a backoff of 30 s and a small margin,
+        // although the other two keys still fail.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(6)))?;
         self.expect_written(event_of_key_5, 32 * SECOND, SECOND)
     }
@@ -135,7 +144,8 @@ impl Session<'_, '_> {
         self.world.facts.len() - 1
     }
 
-    /// Advances the clock by `step` at a time until the broker has written event `id`. Fails after `max_delay`.
+    /// Advances the clock by `step` at a time until the broker has written event `id`. Fails after
+    /// `max_delay`.
     fn expect_written(&mut self, id: usize, max_delay: Duration, step: Duration) -> Checked {
         let deadline = self.world.now.instant + max_delay;
         while !self.world.facts[id].is_written {
@@ -152,8 +162,9 @@ impl Session<'_, '_> {
     /// Advances the clock by `step`, and lets the source, the sinks and the store answer twice.
     fn advance_and_run(&mut self, step: Duration) -> Checked {
         self.wait(step)?;
-        // `wait` sends the core its periodic `Tick` only for a step of at least `TICK_INTERVAL`, so shorter steps send it here. A tick
-        // carries the source's `Health`, whose default reports no problem.
+        // `wait` sends the core its periodic `Tick` only for a step of at least `TICK_INTERVAL`, so
+        // shorter steps send it here. A tick carries the source's `Health`, whose default
+        // reports no problem.
         if step < TICK_INTERVAL {
             self.step(Input::Tick(Health::default()))?;
         }

@@ -1,9 +1,9 @@
-//! Models Kafka's record batches, for simulations with `Setting::KafkaBatches`: librdkafka's retries, and a broker that
-//! can forget an idempotent producer. The broker forgets it either by *expiry*, when its last record is too old, or by
-//! *eviction*, which the sink cannot foresee.
+//! Models Kafka's record batches, for simulations with `Setting::KafkaBatches`: librdkafka's
+//! retries, and a broker that can forget an idempotent producer. The broker forgets it either by
+//! *expiry*, when its last record is too old, or by *eviction*, which the sink cannot foresee.
 //!
-//! The production [`PartitionPipelines`] decides when an event is sent, and whether its delivery report counts. A batch
-//! has these states:
+//! The production [`PartitionPipelines`] decides when an event is sent, and whether its delivery
+//! report counts. A batch has these states:
 //!
 //! ```text
 //! Queued ──▶ Sent ──▶ Answered ── success ──▶ reported and removed
@@ -11,13 +11,14 @@
 //!    └── retriable error ─┘
 //! ```
 //!
-//! A parameter `nth` is an index into the batches to which an action can apply, and wraps around. The action then applies to the
-//! oldest such batch of the same partition.
+//! A parameter `nth` is an index into the batches to which an action can apply, and wraps around.
+//! The action then applies to the oldest such batch of the same partition.
 //!
-//! `Client` is the simulated sink. Its `conditions` are the injected faults, and its `observations` go to the simulation's
-//! checks, where `Reached` counts a situation for coverage. `reset` replaces the producer, which loses everything in
-//! flight. The relay then sends it again, with `Pace::SlowStart` one event per lane until the first acknowledgement.
-//! The observation `Abandoned` says that the outcome of an attempt was lost, so that the checks allow a duplicate.
+//! `Client` is the simulated sink. Its `conditions` are the injected faults, and its `observations`
+//! go to the simulation's checks, where `Reached` counts a situation for coverage. `reset` replaces
+//! the producer, which loses everything in flight. The relay then sends it again, with
+//! `Pace::SlowStart` one event per lane until the first acknowledgement. The observation
+//! `Abandoned` says that the outcome of an attempt was lost, so that the checks allow a duplicate.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -37,28 +38,33 @@ const MINUTE_MS: i64 = 60_000;
 /// The broker's `producer.id.expiration.ms`, unless the simulation's settings override it.
 const DEFAULT_EXPIRY_MINUTES: u32 = 120;
 const BATCH_LIMIT: BatchLimit = BatchLimit { records: 2, bytes: usize::MAX };
-/// librdkafka's value for an unknown offset. When a batch succeeds, librdkafka infers that the partition's earlier, failed batches were
-/// written too, and reports them as delivered with this offset.
+/// librdkafka's value for an unknown offset. When a batch succeeds, librdkafka infers that the
+/// partition's earlier, failed batches were written too, and reports them as delivered with this
+/// offset.
 const INFERRED_OFFSET: i64 = -1001;
 
 /// One producer, and what the broker knows about it.
 #[derive(Debug, Default)]
 pub(super) struct Producer {
-    /// The simulated time. It starts at 0 for each producer, because expiry depends only on the age of records.
+    /// The simulated time. It starts at 0 for each producer, because expiry depends only on the
+    /// age of records.
     now_ms: i64,
-    /// Decides which events are sent and which are held back. It can store content with each held event, but the model needs none.
+    /// Decides which events are sent and which are held back. It can store content with each held
+    /// event, but the model needs none.
     pipelines: PartitionPipelines<()>,
     /// The batches that have no delivery report yet, oldest first.
     batches: Vec<RecordBatch>,
     /// The sequence number that the producer gives to each partition's next record.
     next_sequences: BTreeMap<Lane, i64>,
-    /// What each partition remembers about the producer. A partition that does not know it has no entry.
+    /// What each partition remembers about the producer. A partition that does not know it has no
+    /// entry.
     broker_states: BTreeMap<Lane, ProducerState>,
     /// The offset of each partition's next record.
     end_offsets: BTreeMap<Lane, i64>,
     was_evicted: bool,
-    /// Whether an earlier producer of this sink was evicted. The checks tolerate reordered events only from the first evicted producer.
-    /// After that, the sink knows that the broker can forget it, and must no longer rely on the broker to keep batches in order.
+    /// Whether an earlier producer of this sink was evicted. The checks tolerate reordered events
+    /// only from the first evicted producer. After that, the sink knows that the broker can
+    /// forget it, and must no longer rely on the broker to keep batches in order.
     was_predecessor_evicted: bool,
 }
 
@@ -126,8 +132,9 @@ impl Client {
         i64::from(minutes) * MINUTE_MS
     }
 
-    /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`. If its partition may not have another
-    /// batch in flight, the event is held until [`Producer::release_held`].
+    /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`. If its
+    /// partition may not have another batch in flight, the event is held until
+    /// [`Producer::release_held`].
     pub(super) fn submit(&mut self, id: DeliveryId, lane: Lane) {
         let now_ms = self.producer.now_ms;
         let expiry = ProducerExpiry::AfterMs(self.producer_expiry_ms());
@@ -164,8 +171,8 @@ impl Client {
         self.producer.release_held();
     }
 
-    /// Advances the producer's clock. Like the sink's driver, it replaces the producer if batches have been in flight for so
-    /// long that the broker might forget it.
+    /// Advances the producer's clock. Like the sink's driver, it replaces the producer if batches
+    /// have been in flight for so long that the broker might forget it.
     pub(super) fn age_batches(&mut self, duration: Duration) {
         self.producer.now_ms += duration.as_millis() as i64;
         if self.producer.pipelines.has_stale_batches(self.producer.now_ms) {
@@ -174,7 +181,8 @@ impl Client {
         }
     }
 
-    /// Selects a partition that has a batch in a wanted state, and returns the index of its first such batch.
+    /// Selects a partition that has a batch in a wanted state, and returns the index of its first
+    /// such batch.
     fn select_batch(&self, nth: usize, is_wanted: impl Fn(BatchState) -> bool) -> Option<usize> {
         if self.is_down() {
             return None;
@@ -189,7 +197,8 @@ impl Client {
         batches.iter().position(|batch| batch.lane == lane && is_wanted(batch.state))
     }
 
-    /// Handles the batch at `index` as the broker would: appends it, recognizes it as a duplicate, or rejects it.
+    /// Handles the batch at `index` as the broker would: appends it, recognizes it as a duplicate,
+    /// or rejects it.
     fn handle_batch(&mut self, index: usize) {
         let batch = self.producer.batches[index].clone();
         let first_message_index = self.in_flight_index(batch.ids[0]);
@@ -231,8 +240,9 @@ impl Client {
             .any(|id| self.is_poison(&self.in_flight[self.in_flight_index(*id)].message))
     }
 
-    /// Rejects a batch that contains a poison event, and replaces the producer. That identifies the event only if it was
-    /// alone in its batch. Otherwise, the relay must send the events again one by one.
+    /// Rejects a batch that contains a poison event, and replaces the producer. That identifies the
+    /// event only if it was alone in its batch. Otherwise, the relay must send the events again
+    /// one by one.
     fn reject_batch(&mut self, batch: &RecordBatch) {
         let &[id] = batch.ids.as_slice() else {
             self.reset(Pace::OneByOne);
@@ -241,7 +251,8 @@ impl Client {
         let position = self.in_flight_index(id);
         let rejected = self.in_flight.remove(position);
         if rejected.is_written {
-            // The broker stored the event in an earlier attempt, but the relay will learn only of this rejection.
+            // The broker stored the event in an earlier attempt, but the relay will learn only of
+            // this rejection.
             self.observations.push(Observation::Abandoned(rejected.message.event));
         }
         self.reject_as_poison(id, rejected.message);
@@ -253,11 +264,13 @@ impl Client {
         for id in &batch.ids {
             let position = self.in_flight_index(*id);
             let in_flight = &mut self.in_flight[position];
-            // This flag makes the checks tolerate the message arriving out of order. See `was_predecessor_evicted`.
+            // This flag makes the checks tolerate the message arriving out of order. See
+            // `was_predecessor_evicted`.
             in_flight.message.follows_eviction =
                 self.producer.was_evicted && !self.producer.was_predecessor_evicted;
             if in_flight.is_written {
-                // The first attempt's outcome was lost, and a broker that has forgotten the producer cannot recognize the retry.
+                // The first attempt's outcome was lost, and a broker that has forgotten the
+                // producer cannot recognize the retry.
                 self.observations.push(Observation::Abandoned(in_flight.message.event));
             }
             self.store_at_broker(position);
@@ -272,8 +285,9 @@ impl Client {
         self.producer.broker_states.insert(batch.lane, state);
     }
 
-    /// Reports the batch as delivered. Like librdkafka, it first reports the earlier batches of its partition as implicitly acknowledged.
-    /// If the sink does not accept one of these reports as proof of delivery, it replaces the producer.
+    /// Reports the batch as delivered. Like librdkafka, it first reports the earlier batches of its
+    /// partition as implicitly acknowledged. If the sink does not accept one of these reports
+    /// as proof of delivery, it replaces the producer.
     fn report_success(&mut self, index: usize) {
         let RecordBatch { lane, ids, base_offset, .. } = self.producer.batches.remove(index);
         let base_offset = base_offset.expect("a successful batch was appended");
@@ -305,7 +319,8 @@ impl Client {
 }
 
 impl Producer {
-    /// Returns the producer that replaces this one. It inherits what the sink has learned about the broker's expiry.
+    /// Returns the producer that replaces this one. It inherits what the sink has learned about the
+    /// broker's expiry.
     pub(super) fn successor(&self) -> Self {
         let was_predecessor_evicted = self.was_evicted || self.was_predecessor_evicted;
         let mut successor = Self { was_predecessor_evicted, ..Self::default() };
@@ -356,8 +371,8 @@ impl Producer {
         *end_offset += batch.ids.len() as i64;
     }
 
-    /// Sends the partition's queued batches, unless a response is outstanding. librdkafka retries only once it has read all
-    /// of the partition's responses.
+    /// Sends the partition's queued batches, unless a response is outstanding. librdkafka retries
+    /// only once it has read all of the partition's responses.
     fn retry_if_drained(&mut self, lane: Lane) {
         let awaits_response = self
             .batches
@@ -376,7 +391,8 @@ impl Producer {
         state.is_some_and(|state| self.now_ms - state.last_timestamp_ms >= expiry_ms)
     }
 
-    /// Applies the broker's idempotence check. A partition accepts any sequence number from a producer that it does not know.
+    /// Applies the broker's idempotence check. A partition accepts any sequence number from a
+    /// producer that it does not know.
     fn check_sequence(&self, batch: &RecordBatch) -> SequenceVerdict {
         let Some(state) = self.broker_states.get(&batch.lane) else {
             return SequenceVerdict::Append;

@@ -1,8 +1,10 @@
-//! Adds degraded destinations to the simulated sinks: those that hang, answer slowly, throttle, or fail for some keys
-//! while their broker is up. It also models the timeouts by which the real sinks react.
+//! Adds degraded destinations to the simulated sinks: those that hang, answer slowly, throttle, or
+//! fail for some keys while their broker is up. It also models the timeouts by which the real sinks
+//! react.
 //!
-//! A `Client` is one simulated sink, and its `observations` go to the simulation's checks: `Abandoned` allows a duplicate
-//! of an event whose outcome is unknown, and `Reached` counts a situation for coverage.
+//! A `Client` is one simulated sink, and its `observations` go to the simulation's checks:
+//! `Abandoned` allows a duplicate of an event whose outcome is unknown, and `Reached` counts a
+//! situation for coverage.
 
 use std::time::Duration;
 
@@ -21,7 +23,8 @@ const SLOW_RESPONSE_DELAY: Duration = Duration::from_secs(2);
 const THROTTLED_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a partition hangs before Kafka's sink reports it as stalled.
 const KAFKA_STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a partition hangs before Kafka's sink replaces its producer unprompted. The core can ask for that sooner, to free its window.
+/// How long a partition hangs before Kafka's sink replaces its producer unprompted. The core can
+/// ask for that sooner, to free its window.
 const KAFKA_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
@@ -32,10 +35,12 @@ impl Client {
             in_flight.age += duration;
         }
 
-        // `unacknowledged` classifies the failure as a missing answer, after which the broker may or may not have the message.
+        // `unacknowledged` classifies the failure as a missing answer, after which the broker may
+        // or may not have the message.
         let failure = self.with_sink_scope(Failure::transient("no response").unacknowledged());
         if self.broker == Broker::Kafka {
-            // The simulated Kafka client groups messages into record batches, and times those separately. Advance that time too.
+            // The simulated Kafka client groups messages into record batches, and times those
+            // separately. Advance that time too.
             self.age_batches(duration);
             let stalled =
                 self.in_flight.iter().filter(|it| self.has_hung_for(it, KAFKA_STALL_TIMEOUT));
@@ -69,13 +74,15 @@ impl Client {
         }
     }
 
-    /// Returns whether this client acts as the HTTP sink, which takes RabbitMQ's place in some simulations.
+    /// Returns whether this client acts as the HTTP sink, which takes RabbitMQ's place in some
+    /// simulations.
     pub(super) fn is_webhook(&self) -> bool {
         self.conditions.is_webhook && self.broker == Broker::RabbitMq
     }
 
-    /// Returns whether the client can accept another message. Hanging messages count only for a webhook, because a real
-    /// broker's client has far more room than one hanging destination occupies.
+    /// Returns whether the client can accept another message. Hanging messages count only for a
+    /// webhook, because a real broker's client has far more room than one hanging destination
+    /// occupies.
     pub(super) fn has_room(&self) -> bool {
         let occupies_room =
             |in_flight: &&InFlight| self.is_webhook() || !self.is_hanging(in_flight);
@@ -88,8 +95,9 @@ impl Client {
         self.is_hanging(in_flight) || (is_slow && in_flight.age < SLOW_RESPONSE_DELAY)
     }
 
-    /// Returns the error with which a degraded destination answers `message`, or `None` if it accepts the message, which
-    /// restarts the throttling interval. Kafka neither throttles nor fails for single keys.
+    /// Returns the error with which a degraded destination answers `message`, or `None` if it
+    /// accepts the message, which restarts the throttling interval. Kafka neither throttles nor
+    /// fails for single keys.
     pub(super) fn failure_from_degradation(&mut self, message: &Message) -> Option<Failure> {
         if self.broker == Broker::Kafka {
             return None;
@@ -109,7 +117,8 @@ impl Client {
         Some(self.with_sink_scope(failure))
     }
 
-    /// Gives a webhook's failure an unknown scope: an HTTP error does not say whether it affects other events too.
+    /// Gives a webhook's failure an unknown scope: an HTTP error does not say whether it affects
+    /// other events too.
     pub(super) fn with_sink_scope(&self, failure: Failure) -> Failure {
         if self.is_webhook() { failure.with_scope(FailureScope::Unknown) } else { failure }
     }
@@ -122,7 +131,8 @@ impl Client {
         self.is_hanging(in_flight) && in_flight.age >= duration
     }
 
-    /// Returns how the message's destination misbehaves, if it does. A dead letter has no `topic`, and its destination is never degraded.
+    /// Returns how the message's destination misbehaves, if it does. A dead letter has no `topic`,
+    /// and its destination is never degraded.
     pub(super) fn degradation(&self, message: &Message) -> Option<Degradation> {
         self.conditions.degraded[message.topic?]
     }

@@ -1,7 +1,8 @@
 //! Lets several messages of the simulated webhook share one request, as with SQS.
 //!
-//! A batch can succeed or fail as a whole or in part. The client forms its own batches, and leaves some entries in flight as if it had
-//! sent them again alone. Its requests therefore need not match the batches that the core has released.
+//! A batch can succeed or fail as a whole or in part. The client forms its own batches, and leaves
+//! some entries in flight as if it had sent them again alone. Its requests therefore need not match
+//! the batches that the core has released.
 
 use pgoutbox::internals::sink::{DeliveryId, Outcome};
 
@@ -14,7 +15,8 @@ impl Client {
         if self.is_webhook() && self.conditions.has_request_batches { BATCH_SIZE } else { 1 }
     }
 
-    /// Returns the number of the latest request if `message` can still join it, and otherwise a new number.
+    /// Returns the number of the latest request if `message` can still join it, and otherwise a new
+    /// number.
     pub(super) fn request_number_for(&self, message: &Message) -> usize {
         let new_number = self.requests;
         let Some(latest) = self.in_flight.last() else { return new_number };
@@ -44,7 +46,8 @@ impl Client {
         }
     }
 
-    /// Removes the other messages that are answered when one message of their request gets `outcome`, and returns their outcomes.
+    /// Removes the other messages that are answered when one message of their request gets
+    /// `outcome`, and returns their outcomes.
     pub(super) fn complete_rest_of_request(
         &mut self,
         request_number: usize,

@@ -1,5 +1,5 @@
-//! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table with daily partitions
-//! has one for tomorrow.
+//! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table
+//! with daily partitions has one for tomorrow.
 
 use std::sync::Arc;
 
@@ -39,11 +39,12 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     Ok(findings)
 }
 
-/// Returns one note for all tables without `retention`. It is not a warning, because the application may delete the rows
-/// itself.
+/// Returns one note for all tables without `retention`. It is not a warning, because the
+/// application may delete the rows itself.
 fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
-    // Each table has a policy for the `DELETE`s that the relay sees. Any policy but `Ignore` declares that rows must never be
-    // deleted. Such a table grows on purpose and cannot have `retention`, so it gets no note.
+    // Each table has a policy for the `DELETE`s that the relay sees. Any policy but `Ignore`
+    // declares that rows must never be deleted. Such a table grows on purpose and cannot have
+    // `retention`, so it gets no note.
     let mut growing = tables.iter().filter(|table| {
         table.retention.is_none() && table.policy_for(Operation::Delete) == OnOperation::Ignore
     });
@@ -61,7 +62,8 @@ fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
     Some(Finding::ok(subject, message).fix(fix))
 }
 
-/// Reports how retention removes the table's old rows, or why it cannot. Returns `None` if the table does not exist.
+/// Reports how retention removes the table's old rows, or why it cannot. Returns `None` if the
+/// table does not exist.
 async fn check_retention(
     context: &Context<'_>,
     table: &Arc<Table>,
@@ -104,8 +106,8 @@ async fn check_retention(
     }))
 }
 
-/// Checks that the partitions for the coming days exist. Without them, inserts go to the default partition, whose rows
-/// have to be deleted one by one.
+/// Checks that the partitions for the coming days exist. Without them, inserts go to the default
+/// partition, whose rows have to be deleted one by one.
 async fn check_future_partitions(
     context: &Context<'_>,
     table: &TableName,
@@ -126,7 +128,8 @@ async fn check_future_partitions(
         return Ok(Some(Finding::ok(subject, message)));
     }
 
-    // PostgreSQL cannot create tomorrow's partition while the default partition has rows of that day.
+    // PostgreSQL cannot create tomorrow's partition while the default partition has rows of that
+    // day.
     if let Some(blocked) = blocked_by_default_partition(context, table, &subject).await? {
         return Ok(Some(blocked));
     }

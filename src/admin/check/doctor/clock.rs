@@ -1,6 +1,7 @@
 //! Compares the server's clock with the relay's, for `pgoutbox check`.
 //!
-//! The relay computes ages and lag by subtracting a server time from its own, so any clock skew distorts them.
+//! The relay computes ages and lag by subtracting a server time from its own, so any clock skew
+//! distorts them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -36,8 +37,9 @@ fn unix_seconds() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Compares the server's time with the local times before and after the query, all in seconds. The skew is known only to
-/// within half the round trip, so this warns only if even the smallest possible skew is too large.
+/// Compares the server's time with the local times before and after the query, all in seconds. The
+/// skew is known only to within half the round trip, so this warns only if even the smallest
+/// possible skew is too large.
 fn skew_finding([before, server_time, after]: [f64; 3]) -> Finding {
     let difference = server_time - f64::midpoint(before, after);
     let skew = difference.abs();
@@ -73,7 +75,8 @@ mod tests {
     fn a_small_skew_or_a_slow_response_gets_no_warning() {
         // The server's time is exactly midway between the two local times.
         assert_severity(100.0, 100.1, 100.2, Level::Ok);
-        // The server seems 2.4 s ahead of the midpoint, but a round trip of 5 s leaves an uncertainty of 2.5 s.
+        // The server seems 2.4 s ahead of the midpoint, but a round trip of 5 s leaves an
+        // uncertainty of 2.5 s.
         assert_severity(100.0, 104.9, 105.0, Level::Ok);
         // The skew is exactly 0.9 s, which is below the limit.
         assert_severity(100.0, 100.9, 100.0, Level::Ok);

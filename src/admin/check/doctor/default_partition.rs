@@ -9,8 +9,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
 
-/// Returns the default partition of table `$1`, the partition key, and the start and end of tomorrow. The SQL session's
-/// time zone is UTC, like the bounds of the partitions.
+/// Returns the default partition of table `$1`, the partition key, and the start and end of
+/// tomorrow. The SQL session's time zone is UTC, like the bounds of the partitions.
 const DEFAULT_PARTITION: &str = "\
 SELECT partdefid::regclass::text, quote_ident(attname),
        (current_date + 1)::timestamptz::text, (current_date + 2)::timestamptz::text
@@ -18,9 +18,10 @@ FROM pg_partitioned_table
 JOIN pg_attribute ON attrelid = partrelid AND attnum = partattrs[0]
 WHERE partrelid = to_regclass($1) AND partdefid <> 0";
 
-/// Returns a warning if rows in the default partition keep `pgoutbox init` from creating tomorrow's partition. It also
-/// warns if the relay's database role may not read the table to look for such rows. Call it only if tomorrow's partition is
-/// missing. `subject` is the text by which the finding names the table.
+/// Returns a warning if rows in the default partition keep `pgoutbox init` from creating tomorrow's
+/// partition. It also warns if the relay's database role may not read the table to look for such
+/// rows. Call it only if tomorrow's partition is missing. `subject` is the text by which the
+/// finding names the table.
 pub(super) async fn blocked_by_default_partition(
     context: &Context<'_>,
     table: &TableName,
@@ -34,8 +35,8 @@ pub(super) async fn blocked_by_default_partition(
     };
     let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
 
-    // The rows are counted through the parent table, because the relay's role has no privileges on partitions. Tomorrow has no
-    // partition, so all of its rows are in the default partition.
+    // The rows are counted through the parent table, because the relay's role has no privileges on
+    // partitions. Tomorrow has no partition, so all of its rows are in the default partition.
     let since = literal(since);
     let until = literal(until);
     let from_where = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());

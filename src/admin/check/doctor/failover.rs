@@ -1,7 +1,9 @@
-//! Checks, for `pgoutbox check`, that the relay's slot would survive a failover, and that the cluster has only one primary.
+//! Checks, for `pgoutbox check`, that the relay's slot would survive a failover, and that the
+//! cluster has only one primary.
 //!
-//! The slot survives if the promoted standby has a synchronized *copy* of it. PostgreSQL 17 and later can synchronize
-//! failover slots. Patroni, CloudNativePG and PlanetScale have their own settings for this, and Patroni drops slots that it does not know.
+//! The slot survives if the promoted standby has a synchronized *copy* of it. PostgreSQL 17 and
+//! later can synchronize failover slots. Patroni, CloudNativePG and PlanetScale have their own
+//! settings for this, and Patroni drops slots that it does not know.
 
 use serde_json::json;
 
@@ -18,10 +20,12 @@ use crate::report::finding::Remedy;
 /// Returns three values:
 ///
 /// 1. `synchronized_standby_slots`, which is NULL before PostgreSQL 17.
-/// 2. The slot of each connected standby, or an empty name if it has none. A standby is a walsender that serves neither a
-///    logical slot nor a WAL archive or backup. A role without `pg_read_all_stats` cannot see whether a walsender is
-///    `streaming`, so one that uses a physical slot counts too.
-/// 3. Whether a physical slot has a `catalog_xmin`, which it has only while its standby has a logical slot.
+/// 2. The slot of each connected standby, or an empty name if it has none. A standby is a walsender
+///    that serves neither a logical slot nor a WAL archive or backup. A role without
+///    `pg_read_all_stats` cannot see whether a walsender is `streaming`, so one that uses a
+///    physical slot counts too.
+/// 3. Whether a physical slot has a `catalog_xmin`, which it has only while its standby has a
+///    logical slot.
 const STANDBYS: &str = "\
 SELECT current_setting('synchronized_standby_slots', true),
        ARRAY(
@@ -40,7 +44,8 @@ SELECT current_setting('synchronized_standby_slots', true),
 const FAILOVER_CONSEQUENCE: &str =
     "a failover loses the slot, and events committed in the meantime are not delivered";
 
-/// Runs the check. `slot` is the relay's slot, if it exists. Without one, this only looks for a second primary.
+/// Runs the check. `slot` is the relay's slot, if it exists. Without one, this only looks for a
+/// second primary.
 pub(super) async fn check(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -69,7 +74,8 @@ pub(super) async fn check(
     // `Unknown` means that the host did not answer as a standby of this server.
     let no_standby_answered = copies.iter().all(|it| it.copy == SlotCopy::Unknown);
     let is_copied = if no_standby_answered {
-        // The primary can tell only that a standby has some logical slot. Assume that it is a copy of the relay's slot.
+        // The primary can tell only that a standby has some logical slot. Assume that it is a copy
+        // of the relay's slot.
         standby_has_logical_slot
     } else {
         copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown))
@@ -139,7 +145,8 @@ fn copy_finding(name: &str, standby: &StandbySlot) -> Finding {
     }
 }
 
-/// Warns of a Patroni cluster without a connected standby, in which nothing shows whether Patroni knows the slot.
+/// Warns of a Patroni cluster without a connected standby, in which nothing shows whether Patroni
+/// knows the slot.
 fn no_patroni_standby_warning(slot: &str) -> Finding {
     let message = "has no copy, because no standby of this Patroni cluster is connected";
     Finding::warning(format!("slot `{slot}`"), message).fix(
@@ -148,8 +155,9 @@ fn no_patroni_standby_warning(slot: &str) -> Finding {
     )
 }
 
-/// Warns that no standby of a Patroni cluster has the slot. An ordinary slot must be declared to Patroni. Patroni leaves a
-/// failover slot to PostgreSQL, which must be configured to synchronize it.
+/// Warns that no standby of a Patroni cluster has the slot. An ordinary slot must be declared to
+/// Patroni. Patroni leaves a failover slot to PostgreSQL, which must be configured to synchronize
+/// it.
 fn patroni_warning(slot: &str, database: &str, cluster: &str, is_failover_slot: bool) -> Finding {
     let edit = |option: &str, values: &[&str]| {
         let options = values.iter().flat_map(|value| [option, *value]);
@@ -176,8 +184,9 @@ fn patroni_warning(slot: &str, database: &str, cluster: &str, is_failover_slot: 
     Finding::warning(subject, message).fix(format!("`{edit}`"))
 }
 
-/// Warns that no standby of a CloudNativePG cluster has the slot. It synchronizes logical slots only if configured to, and
-/// needs the extension `pg_failover_slots` for that before PostgreSQL 17.
+/// Warns that no standby of a CloudNativePG cluster has the slot. It synchronizes logical slots
+/// only if configured to, and needs the extension `pg_failover_slots` for that before
+/// PostgreSQL 17.
 fn cloudnativepg_warning(slot: &str, cluster: &str, supports_failover_slots: bool) -> Finding {
     let (setting, value) = match supports_failover_slots {
         true => ("sync_replication_slots", "on"),
@@ -197,7 +206,8 @@ fn cloudnativepg_warning(slot: &str, cluster: &str, supports_failover_slots: boo
     .fix(format!("`{patch}`"))
 }
 
-/// Warns that no standby of a PlanetScale cluster has the slot. PlanetScale keeps only the slots that its configuration names.
+/// Warns that no standby of a PlanetScale cluster has the slot. PlanetScale keeps only the slots
+/// that its configuration names.
 fn planetscale_warning(slot: &str) -> Finding {
     let message = format!(
         "is not synchronized to any standby of this PlanetScale cluster: {FAILOVER_CONSEQUENCE}"
@@ -208,8 +218,8 @@ fn planetscale_warning(slot: &str) -> Finding {
     ))
 }
 
-/// Warns that the slot `name` is not a failover slot. The fix stops the relay, because an active slot cannot be altered,
-/// and uses `psql`, because pgoutbox has no command for this.
+/// Warns that the slot `name` is not a failover slot. The fix stops the relay, because an active
+/// slot cannot be altered, and uses `psql`, because pgoutbox has no command for this.
 fn not_a_failover_slot_warning(settings: &Settings, name: &str) -> Finding {
     let (hosts, ports): (Vec<_>, Vec<_>) =
         settings.servers().map(|(host, port)| (host.to_string(), port.to_string())).unzip();
@@ -239,8 +249,9 @@ fn conninfo_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', r"\\").replace('\'', r"\'"))
 }
 
-/// Warns that `synchronized_standby_slots` is empty, so the relay may deliver events that a promoted standby never received.
-/// `standby_slots` has each standby's physical slot, or an empty name if it has none.
+/// Warns that `synchronized_standby_slots` is empty, so the relay may deliver events that a
+/// promoted standby never received. `standby_slots` has each standby's physical slot, or an empty
+/// name if it has none.
 fn ahead_of_standbys_warning(mut standby_slots: Vec<String>) -> Finding {
     standby_slots.retain(|slot| !slot.is_empty());
     let names = if standby_slots.is_empty() { "…".to_owned() } else { standby_slots.join(", ") };

@@ -1,4 +1,5 @@
-//! Warns, in `pgoutbox check`, of `timestamp` columns that probably hold local time, although the relay reads them as UTC.
+//! Warns, in `pgoutbox check`, of `timestamp` columns that probably hold local time, although the
+//! relay reads them as UTC.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -15,13 +16,16 @@ const CREATED_AT: &str = "created_at";
 
 /// Returns the database's default time zone, or no row if its offset from UTC is zero all year.
 ///
-/// The query estimates the zone of the application's sessions. It cannot use the current setting, because the relay sets its own
-/// SQL sessions to UTC. It takes the first of these that exists:
+/// The query estimates the zone of the application's sessions. It cannot use the current setting,
+/// because the relay sets its own SQL sessions to UTC. It takes the first of these that exists:
 ///
-/// 1. The setting for all roles (`setrole = 0`) in this database, or else in all databases (`setdatabase = 0`).
-/// 2. `reset_val`, the zone that this session had at login. It comes last because it may be specific to the relay's role.
+/// 1. The setting for all roles (`setrole = 0`) in this database, or else in all databases
+///    (`setdatabase = 0`).
+/// 2. `reset_val`, the zone that this session had at login. It comes last because it may be
+///    specific to the relay's role.
 ///
-/// The final condition compares the zone with UTC in each month of the next year, to account for daylight saving time.
+/// The final condition compares the zone with UTC in each month of the next year, to account for
+/// daylight saving time.
 const LOCAL_ZONE: &str = "\
 SELECT name FROM coalesce(
     (SELECT split_part(setting, '=', 2)
@@ -33,8 +37,9 @@ SELECT name FROM coalesce(
 WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
               WHERE moment AT TIME ZONE name <> moment AT TIME ZONE 'UTC')";
 
-/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to UTC. The regular
-/// expression recognizes such a default by a quoted zone name like `'UTC'` or `'Etc/GMT'`.
+/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to
+/// UTC. The regular expression recognizes such a default by a quoted zone name like `'UTC'` or
+/// `'Etc/GMT'`.
 const HOLDS_LOCAL_TIME: &str = "\
 SELECT FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -70,7 +75,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     Ok(findings)
 }
 
-/// Returns the columns that give a row's age, each with a description of what goes wrong if it is misread.
+/// Returns the columns that give a row's age, each with a description of what goes wrong if it is
+/// misread.
 fn time_columns(table: &Table) -> Vec<(&str, String)> {
     let resend = "`resend` selects the wrong time range";
     let retention = "`retention` deletes published rows too early or too late";
@@ -101,7 +107,8 @@ async fn holds_local_time(
     Ok(row.is_some())
 }
 
-/// Returns the fix: convert the column from the time zone `zone` to `timestamptz`, or write UTC to it.
+/// Returns the fix: convert the column from the time zone `zone` to `timestamptz`, or write UTC to
+/// it.
 async fn time_zone_fix(
     session: &SqlSession,
     table: &TableName,
@@ -111,7 +118,8 @@ async fn time_zone_fix(
     let quoted = escape_identifier(column);
     let alter = format!("ALTER TABLE {} ALTER COLUMN {quoted}", table.sql());
     let write_utc = format!("`{alter} SET DEFAULT (now() AT TIME ZONE 'UTC')`");
-    // `partitioned_by` returns `Some` if the column is in the partition key of the table or of one of its partitions.
+    // `partitioned_by` returns `Some` if the column is in the partition key of the table or of one
+    // of its partitions.
     Ok(match partitioned_by(session, table, column).await? {
         Some(_) => {
             format!("the type of a partition key cannot change, so write UTC to it: {write_utc}")

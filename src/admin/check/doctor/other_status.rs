@@ -1,4 +1,5 @@
-//! Warns, in `pgoutbox check`, of rows whose status column has neither the configured `unsent` nor the `sent` value.
+//! Warns, in `pgoutbox check`, of rows whose status column has neither the configured `unsent` nor
+//! the `sent` value.
 //!
 //! Such rows may be undelivered, so retention keeps them until an operator decides.
 
@@ -12,7 +13,8 @@ use crate::postgres::table::OtherStatus;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// The time after which no further table is scanned, so that the check stays quick with many tables.
+/// The time after which no further table is scanned, so that the check stays quick with many
+/// tables.
 const SCAN_TIME_BUDGET: Duration = Duration::from_secs(1);
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
@@ -24,7 +26,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     }
     let catalog = context.catalog().await?;
     let began = Instant::now();
-    // Read the stored state of every relay in the database. A failure is ignored here, because another check reports it.
+    // Read the stored state of every relay in the database. A failure is ignored here, because
+    // another check reports it.
     let relays = StoredState::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();
     for table in catalog.tables.values() {
@@ -38,8 +41,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
             continue;
         }
 
-        // An operator may have reset such a row to `unsent` after a relay had passed over it. That relay will not send the row, so
-        // the search must include it too. Each relay's state supplies an SQL condition for these rows, if it can have any.
+        // An operator may have reset such a row to `unsent` after a relay had passed over it. That
+        // relay will not send the row, so the search must include it too. Each relay's
+        // state supplies an SQL condition for these rows, if it can have any.
         let reset_rows =
             relays.iter().filter_map(|relay| relay.current_state()?.reset_rows_sql(table));
         let other_status = other_status.with_reset_rows(reset_rows);

@@ -1,7 +1,7 @@
 //! Checks, for `pgoutbox check`, that the two settings for a long outage can take effect.
 //!
-//! `wal_budget` is the lag at which the relay parks waiting events to release WAL. `on_slot_lost` lets the relay replace an
-//! invalidated slot, and backfill the missed rows.
+//! `wal_budget` is the lag at which the relay parks waiting events to release WAL. `on_slot_lost`
+//! lets the relay replace an invalidated slot, and backfill the missed rows.
 
 use crate::config::WalBudget;
 use crate::postgres::preflight::Context;

@@ -1,6 +1,7 @@
 //! Warns, in `pgoutbox check`, of a status column that is part of a partition key.
 //!
-//! Marking a row can then move it to another partition. The WAL records that as an insert, so the event is sent twice.
+//! Marking a row can then move it to another partition. The WAL records that as an insert, so the
+//! event is sent twice.
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
@@ -8,13 +9,15 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// Finds the topmost table in the partition tree of `$1.$2` that has column `$3` in its partition key.
+/// Finds the topmost table in the partition tree of `$1.$2` that has column `$3` in its partition
+/// key.
 ///
-/// The query recognizes a key column in `pg_depend`, where PostgreSQL records an internal dependency (`deptype = 'i'`) of the
-/// column on its whole table (`refobjsubid = 0`). That also finds a column that the key uses only within an expression.
+/// The query recognizes a key column in `pg_depend`, where PostgreSQL records an internal
+/// dependency (`deptype = 'i'`) of the column on its whole table (`refobjsubid = 0`). That also
+/// finds a column that the key uses only within an expression.
 ///
-/// Columns are matched by name, because their numbers differ between partitions. The query walks `pg_inherits` itself, because
-/// `pg_partition_tree` would lock the tables.
+/// Columns are matched by name, because their numbers differ between partitions. The query walks
+/// `pg_inherits` itself, because `pg_partition_tree` would lock the tables.
 const PARTITIONED_BY: &str = "\
 WITH RECURSIVE tree (relid, level) AS (
     SELECT class.oid, 0
@@ -31,7 +34,8 @@ JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = relid AND objsubid 
 ORDER BY level, 1
 LIMIT 1";
 
-/// Returns a warning for each affected table. This applies only to WAL mode: polling ignores a marked row in any partition.
+/// Returns a warning for each affected table. This applies only to WAL mode: polling ignores a
+/// marked row in any partition.
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();

@@ -1,4 +1,5 @@
-//! Reports, for `pgoutbox check`, whether receipts are stored, what the audit has found, and which tables it leaves out.
+//! Reports, for `pgoutbox check`, whether receipts are stored, what the audit has found, and which
+//! tables it leaves out.
 
 use crate::config::Origin;
 use crate::postgres::jobs::audit::{omission_reason, postponement_reason};
@@ -45,8 +46,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         ]);
     }
     if access != ReceiptAccess::Ready {
-        // A publication such as one `FOR ALL TABLES` would include the receipt tables, and break a subscriber that lacks them.
-        // `pgoutbox init` then creates those tables only with `receipts: on`.
+        // A publication such as one `FOR ALL TABLES` would include the receipt tables, and break a
+        // subscriber that lacks them. `pgoutbox init` then creates those tables only with
+        // `receipts: on`.
         let why = match schema::obstructing_publication(session, source).await? {
             Some(name) => format!(
                 "a subscriber of publication `{name}` would stop at the new tables; see `receipts: on`"
@@ -65,8 +67,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
     let Some(summary) = status.summary() else {
-        // There is no summary while nothing is audited. With `origin: none`, the relay skips the rows that logical replication has
-        // written. The audit could not tell those from lost events, so it does not run.
+        // There is no summary while nothing is audited. With `origin: none`, the relay skips the
+        // rows that logical replication has written. The audit could not tell those from
+        // lost events, so it does not run.
         let why = match source.origin {
             Origin::None => {
                 "are stored but not audited: with `origin: none`, some rows are not events"

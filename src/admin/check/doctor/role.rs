@@ -1,5 +1,6 @@
-//! Checks the relay's database role, for `pgoutbox check`: its monitoring privileges, the connection limits and password
-//! expiry that could keep it from logging in, and the timeouts that apply to its replication connection.
+//! Checks the relay's database role, for `pgoutbox check`: its monitoring privileges, the
+//! connection limits and password expiry that could keep it from logging in, and the timeouts that
+//! apply to its replication connection.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_duration, show_seconds};
 use crate::report::finding::Finding;
 
-/// Returns whether the role can see other sessions, its own and the database's connection limits, the seconds until its
-/// password expires, and `wal_sender_timeout` and `tcp_user_timeout` in milliseconds.
+/// Returns whether the role can see other sessions, its own and the database's connection limits,
+/// the seconds until its password expires, and `wal_sender_timeout` and `tcp_user_timeout` in
+/// milliseconds.
 const ROLE_ATTRIBUTES_QUERY: &str = "\
 SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
        role.rolconnlimit,
@@ -25,8 +27,8 @@ SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
 FROM pg_roles AS role, pg_database AS database
 WHERE role.rolname = current_user AND database.datname = current_database()";
 
-/// The connections that a relay needs: one each for replication, the WAL guard, the monitor, the store and the audit, and a
-/// spare one while a connection is renewed.
+/// The connections that a relay needs: one each for replication, the WAL guard, the monitor, the
+/// store and the audit, and a spare one while a connection is renewed.
 const REQUIRED_CONNECTIONS: i32 = 6;
 
 /// How long before a password expires the warning starts.
@@ -59,8 +61,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
 /// Returns the warnings about the role's attributes.
 ///
-/// `connection_limits` has the limits of the role and of the database, where -1 means none. `has_schedule` says that the
-/// relay moves scheduled events, which takes another connection. The password expires in `expires_in` seconds, if at all.
+/// `connection_limits` has the limits of the role and of the database, where -1 means none.
+/// `has_schedule` says that the relay moves scheduled events, which takes another connection. The
+/// password expires in `expires_in` seconds, if at all.
 fn role_warnings(
     Settings { user, dbname, .. }: &Settings,
     may_monitor: bool,
@@ -139,8 +142,8 @@ fn wal_sender_timeout_warning(timeout: Duration) -> Option<Finding> {
     Some(Finding::warning("`wal_sender_timeout`", message).fix(fix))
 }
 
-/// Warns if `tcp_user_timeout` is set. The server's kernel treats a client that has stopped reading like one that is
-/// unreachable, and closes the connection.
+/// Warns if `tcp_user_timeout` is set. The server's kernel treats a client that has stopped reading
+/// like one that is unreachable, and closes the connection.
 fn tcp_user_timeout_warning(timeout: Duration, settings: &Settings) -> Option<Finding> {
     let message = format!(
         "is {}: the relay stops reading under broker backpressure, and the server closes the \

@@ -8,8 +8,8 @@ use crate::report::finding::{Finding, Level};
 
 const SUBJECT: &str = "schedule";
 
-/// Checks the configured schedule tables, and looks for overdue events in any others. Problems are only warnings, because
-/// the relay still starts and delivers unscheduled events.
+/// Checks the configured schedule tables, and looks for overdue events in any others. Problems are
+/// only warnings, because the relay still starts and delivers unscheduled events.
 pub(super) async fn check(
     Context { config, session, .. }: &Context<'_>,
 ) -> Result<Vec<Finding>, Failure> {
@@ -18,8 +18,9 @@ pub(super) async fn check(
     for table in &mut configured {
         let status = table.status(session, &config.source).await?;
         let error = status.error();
-        // Even without an error, there are two things to warn about: rows are overdue, or the table is the target of a logical
-        // replication subscription, in which case the relay moves none of its rows.
+        // Even without an error, there are two things to warn about: rows are overdue, or the table
+        // is the target of a logical replication subscription, in which case the relay
+        // moves none of its rows.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (error, delay) {
             (Some((cause, Some(fix))), _) => Finding {
@@ -49,7 +50,8 @@ pub(super) async fn check(
             "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
             name.sql()
         );
-        // The query inherits the SQL session's timeouts. Its failure is ignored, because another relay's table may be unreadable.
+        // The query inherits the SQL session's timeouts. Its failure is ignored, because another
+        // relay's table may be unreadable.
         let has_overdue_events = session
             .has_rows("reading a schedule table", Limits::INHERITED, &sql)
             .await
@@ -68,13 +70,15 @@ pub(super) async fn check(
     Ok(findings)
 }
 
-/// Warns if the outbox's owner cannot alter the schedule table, or if the table's ID sequence is behind the IDs of its rows.
+/// Warns if the outbox's owner cannot alter the schedule table, or if the table's ID sequence is
+/// behind the IDs of its rows.
 async fn check_owner_and_sequence(
     table: &ScheduleTable,
     session: &SqlSession,
 ) -> Result<Vec<Finding>, Failure> {
     let owner = table.wrong_owner(session).await?.as_ref().map(warning);
-    // `sequence_repair` changes nothing. If the sequence is behind, it returns the SQL that would advance it.
+    // `sequence_repair` changes nothing. If the sequence is behind, it returns the SQL that would
+    // advance it.
     let sequence = table.sequence_repair(session).await?.map(|repair| {
         let cause = format!(
             "the sequence of `schedule_id` is behind the rows of `{}`, so scheduling will fail with a duplicate key",

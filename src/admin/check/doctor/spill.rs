@@ -1,5 +1,6 @@
-//! Suggests `large_transactions: stream` in `pgoutbox check`, if logical decoding has spilled transactions to the server's
-//! disk. With that setting, the server sends a large transaction before its commit instead.
+//! Suggests `large_transactions: stream` in `pgoutbox check`, if logical decoding has spilled
+//! transactions to the server's disk. With that setting, the server sends a large transaction
+//! before its commit instead.
 
 use crate::postgres::preflight::Context;
 use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
@@ -21,6 +22,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let Some(row) = row else { return Ok(Vec::new()) };
     let message =
         format!("has spilled {} to disk; {STREAM_LARGE_TRANSACTIONS}", show_bytes(row.get(0)));
-    // This is only a note, because a warning for one past spill would be repeated until the statistics are reset.
+    // This is only a note, because a warning for one past spill would be repeated until the
+    // statistics are reset.
     Ok(vec![Finding::ok("decoding", message)])
 }

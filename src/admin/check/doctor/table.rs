@@ -1,5 +1,5 @@
-//! Checks the outbox tables, for `pgoutbox check`. It warns of invalid indexes, which slow down inserts, and of anything that
-//! would prevent a complete and ordered backfill after a lost slot.
+//! Checks the outbox tables, for `pgoutbox check`. It warns of invalid indexes, which slow down
+//! inserts, and of anything that would prevent a complete and ordered backfill after a lost slot.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -12,10 +12,14 @@ use crate::report::finding::Finding;
 
 /// Returns these properties of table `$1.$2`:
 ///
-/// 1. Whether row security applies to the role. `row_security_active` accounts for owners, superusers and `BYPASSRLS`.
-/// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a partition lacks its own.
-/// 3. Whether a new column must be a serial rather than an identity, which partitions support only from PostgreSQL 17.
-/// 4. The roles that may insert into the table. They would need a grant on the sequence of a serial.
+/// 1. Whether row security applies to the role. `row_security_active` accounts for owners,
+///    superusers and `BYPASSRLS`.
+/// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a
+///    partition lacks its own.
+/// 3. Whether a new column must be a serial rather than an identity, which partitions support only
+///    from PostgreSQL 17.
+/// 4. The roles that may insert into the table. They would need a grant on the sequence of a
+///    serial.
 const TABLE_PROPERTIES: &str = "\
 SELECT row_security_active(class.oid),
        ARRAY(SELECT format('%I.%I', index_schema.nspname, index.relname)
@@ -81,19 +85,21 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
                 "has row-level security that role `{role}` does not bypass: if the slot is lost, \
                  the relay cannot count unpublished rows"
             );
-            // A policy that shows the role every row is not enough, because the relay does not evaluate policies.
+            // A policy that shows the role every row is not enough, because the relay does not
+            // evaluate policies.
             warn(message, format!("`ALTER ROLE {} BYPASSRLS`", escape_identifier(role)));
         }
     }
     Ok(findings)
 }
 
-/// Warns if all outbox tables are empty although the relay processed an event within the last hour. Rows are then deleted
-/// too soon for a backfill to send them.
+/// Warns if all outbox tables are empty although the relay processed an event within the last hour.
+/// Rows are then deleted too soon for a backfill to send them.
 async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let Some(slot) = &config.source.slot else { return Ok(None) };
-    // Empty tables prove nothing if the recent events may have been logical messages, which have no row.
+    // Empty tables prove nothing if the recent events may have been logical messages, which have no
+    // row.
     if !config.source.messages.is_empty() {
         return Ok(None);
     }
@@ -121,7 +127,8 @@ async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Findin
     Ok(Some(Finding::warning("outbox tables", message).fix(fix)))
 }
 
-/// Returns the fix that adds an identity column to `table`, or a serial column whose sequence the roles `writers` may use.
+/// Returns the fix that adds an identity column to `table`, or a serial column whose sequence the
+/// roles `writers` may use.
 fn add_order_column_fix(table: &str, needs_serial: bool, writers: &[String]) -> String {
     let kind = match needs_serial {
         true => "bigserial",
@@ -132,7 +139,8 @@ fn add_order_column_fix(table: &str, needs_serial: bool, writers: &[String]) -> 
         return add;
     }
 
-    // `GRANT` takes no expression for the name of the sequence, so a `DO` block builds the statement.
+    // `GRANT` takes no expression for the name of the sequence, so a `DO` block builds the
+    // statement.
     let body = format!(
         "BEGIN EXECUTE format('GRANT USAGE ON SEQUENCE %s TO %s', pg_get_serial_sequence({}, 'seq'), {}); END",
         literal(table),

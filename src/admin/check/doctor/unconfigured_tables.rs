@@ -1,4 +1,5 @@
-//! Warns, in `pgoutbox check`, of tables that are in the publication and look like outboxes, but are not in the configuration.
+//! Warns, in `pgoutbox check`, of tables that are in the publication and look like outboxes, but
+//! are not in the configuration.
 //!
 //! The relay advances its slot past their inserts without sending them.
 
@@ -13,8 +14,8 @@ use crate::report::finding::Finding;
 /// The most tables that the warning names.
 const MAX_LISTED_TABLES: usize = 5;
 
-/// Lists the tables of publication `$1` with their columns. Partitions and inheritance children are left out, because the
-/// relay reads them as part of their parent.
+/// Lists the tables of publication `$1` with their columns. Partitions and inheritance children are
+/// left out, because the relay reads them as part of their parent.
 const PUBLISHED: &str = "\
 WITH published AS MATERIALIZED (
     SELECT relid::regclass AS oid
@@ -63,7 +64,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 }
 
 impl PublishedTable {
-    /// Whether this table has the columns from which `configured` takes the event ID, the aggregate ID and the payload.
+    /// Whether this table has the columns from which `configured` takes the event ID, the aggregate
+    /// ID and the payload.
     fn has_columns_of(&self, configured: &TableConfig) -> bool {
         let has_column = |name: &str| self.columns.iter().any(|column| column == name);
         [Role::Id, Role::AggregateId, Role::Payload].into_iter().all(|role| {
@@ -71,7 +73,8 @@ impl PublishedTable {
                 Some(ColumnConfig::Name(name)) => has_column(name),
                 // The role has a constant value or none, so it needs no column.
                 Some(ColumnConfig::Value(_) | ColumnConfig::Null) => true,
-                // The configuration does not mention the role, so the relay would look for a column with one of the usual names.
+                // The configuration does not mention the role, so the relay would look for a column
+                // with one of the usual names.
                 None => role.default_columns().into_iter().any(has_column),
             }
         })

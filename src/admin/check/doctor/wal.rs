@@ -2,7 +2,8 @@
 //! `max_slot_wal_keep_size` should hold the WAL of [`OUTAGE_SECONDS`], and be smaller than the
 //! volume.
 //!
-//! A missing limit and a lost slot are not reported here, because the preflight checks already report them.
+//! A missing limit and a lost slot are not reported here, because the preflight checks already
+//! report them.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +23,8 @@ use crate::report::finding::Remedy;
 const SLOT_LIMIT_SQL: &str =
     "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))::float8";
 
-/// Returns the bytes of WAL written since the statistics were reset, and the seconds since that reset.
+/// Returns the bytes of WAL written since the statistics were reset, and the seconds since that
+/// reset.
 const WAL_WRITTEN_SQL: &str = "\
 SELECT wal_bytes::float8, extract(epoch FROM clock_timestamp() - stats_reset)::float8
 FROM pg_stat_wal";
@@ -37,8 +39,8 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1_073_741_824.0;
 
-/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and the write rate. Also says
-/// if the hosting service may drop the slot before that limit is reached.
+/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and
+/// the write rate. Also says if the hosting service may drop the slot before that limit is reached.
 pub(super) async fn check_retention(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -66,7 +68,8 @@ pub(super) async fn check_retention(
     Ok(findings)
 }
 
-/// Compares the `limit`, in bytes, with the write rate in `pg_stat_wal`. Aurora rejects that view, which is no fault of the setup.
+/// Compares the `limit`, in bytes, with the write rate in `pg_stat_wal`. Aurora rejects that view,
+/// which is no fault of the setup.
 async fn check_limit_against_statistics(
     session: &SqlSession,
     limit: f64,
@@ -88,10 +91,11 @@ async fn check_limit_against_statistics(
     }
 }
 
-/// Reports how long an outage the `limit`, in bytes, allows on a server that has written `bytes` of WAL in `seconds`.
+/// Reports how long an outage the `limit`, in bytes, allows on a server that has written `bytes` of
+/// WAL in `seconds`.
 fn check_write_rate(limit: f64, bytes: f64, seconds: f64) -> Finding {
-    // Less than an hour of statistics counts as a full hour. It is not extrapolated, because a new server's initial writes
-    // say nothing about its usual load.
+    // Less than an hour of statistics counts as a full hour. It is not extrapolated, because a new
+    // server's initial writes say nothing about its usual load.
     let bytes_per_second = bytes / seconds.max(OUTAGE_SECONDS);
     let seconds_until_limit = limit / bytes_per_second.max(1.0);
     if seconds_until_limit >= OUTAGE_SECONDS {
@@ -117,7 +121,8 @@ fn check_write_rate(limit: f64, bytes: f64, seconds: f64) -> Finding {
     Finding::warning(SUBJECT, message).remedy(remedy)
 }
 
-/// Warns if the `limit`, in bytes, is at least the size of the WAL volume. This needs `monitor.wal_volume_size`.
+/// Warns if the `limit`, in bytes, is at least the size of the WAL volume. This needs
+/// `monitor.wal_volume_size`.
 fn check_volume_size(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
     let Some(WalVolume::Size(size)) = volume else { return None };
     #[expect(clippy::cast_precision_loss, reason = "no disk is that large")]
@@ -133,7 +138,8 @@ fn check_volume_size(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> 
         show_bytes(size)
     );
     let half_volume_mib = (size / 2.0 / MIB).floor().max(1.0);
-    // The fix advises setting the limit to half of the volume, and needs no explanatory note after its command.
+    // The fix advises setting the limit to half of the volume, and needs no explanatory note after
+    // its command.
     let note = "";
     let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half_volume_mib:.0}MB"), note);
     Some(Finding::warning(SUBJECT, message).remedy(remedy))
@@ -157,7 +163,8 @@ fn check_wal_status(name: &str, slot: &SlotInfo) -> Option<Finding> {
     Some(danger.into())
 }
 
-/// Checks that the monitor can read the free space at `monitor.wal_volume_path`, if that is configured.
+/// Checks that the monitor can read the free space at `monitor.wal_volume_path`, if that is
+/// configured.
 pub(super) async fn check_volume_path(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Some(WalVolume::Path(path)) = &context.config.monitor.wal_volume else {
         return Ok(Vec::new());
@@ -208,7 +215,8 @@ mod tests {
 
     #[test]
     fn less_than_an_hour_of_statistics_is_not_extrapolated() {
-        // The WAL of these 60 seconds counts as that of a full hour, so it only has to fit into the limit of 1 GiB.
+        // The WAL of these 60 seconds counts as that of a full hour, so it only has to fit into the
+        // limit of 1 GiB.
         assert_severity(GIB, GIB * 0.9, 60.0, Level::Ok);
         assert_severity(GIB, GIB * 1.1, 60.0, Level::Warning);
         assert_severity(GIB, 0.0, 0.0, Level::Ok);

@@ -1,7 +1,8 @@
 //! Finds the faults of one Kafka topic, for `pgoutbox check`.
 //!
-//! A record's timestamp is its event's commit time, unless the topic uses `LogAppendTime`. Kafka rejects and deletes records
-//! by that timestamp, which matters because events are already old when they arrive after an outage.
+//! A record's timestamp is its event's commit time, unless the topic uses `LogAppendTime`. Kafka
+//! rejects and deletes records by that timestamp, which matters because events are already old when
+//! they arrive after an outage.
 
 use crate::primitives::unit::show_seconds;
 use crate::report::finding::Level;
@@ -59,7 +60,8 @@ const TIMESTAMP_RULES: [TimestampRule; 4] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TopicFault {
     pub(super) severity: Level,
-    /// The problem and its consequence. It does not name the topic, so that topics with the same fault can be grouped.
+    /// The problem and its consequence. It does not name the topic, so that topics with the same
+    /// fault can be grouped.
     pub(super) message: String,
     pub(super) fix: Fix,
 }
@@ -100,8 +102,9 @@ fn setting_warning(message: impl Into<String>, setting: impl Into<String>) -> To
     warning(message, Fix::Setting(setting.into()))
 }
 
-/// Checks that the replication factor and `min.insync.replicas` let the topic lose a broker, without losing acknowledged
-/// events or rejecting writes. A cluster of one broker is not checked, because it can do no better.
+/// Checks that the replication factor and `min.insync.replicas` let the topic lose a broker,
+/// without losing acknowledged events or rejecting writes. A cluster of one broker is not checked,
+/// because it can do no better.
 fn check_replication(
     replicas: usize,
     min_in_sync: Option<usize>,
@@ -137,7 +140,8 @@ fn check_replication(
     })
 }
 
-/// Reports a partition that has too few in-sync replicas right now. This resolves itself when the broker returns.
+/// Reports a partition that has too few in-sync replicas right now. This resolves itself when the
+/// broker returns.
 fn check_in_sync_replicas(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
     let replicas = topic.replication_factor;
     let (partition, in_sync) = topic.in_sync;
@@ -166,7 +170,8 @@ fn check_unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
 /// untuned setup has this mismatch, so it is reported only as a note.
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
-/// Checks that the lower of the topic's `max.message.bytes` and `segment.bytes` admits an event of `max_event_size` bytes.
+/// Checks that the lower of the topic's `max.message.bytes` and `segment.bytes` admits an event of
+/// `max_event_size` bytes.
 fn check_size_limits(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let settings = SizeSettings::of(&topic.settings);
     let (name, limit) = settings.lowest()?;

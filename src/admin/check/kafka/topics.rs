@@ -12,7 +12,8 @@ use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 /// How many topics one finding lists by name. Further ones are only counted.
 const MAX_LISTED_TOPICS: usize = 10;
 
-/// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary of what was checked.
+/// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary
+/// of what was checked.
 pub(super) fn check(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
     let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
     for topic in &cluster.topics {
@@ -61,7 +62,8 @@ fn unauthorized_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> 
         .fix(cluster.error_context.topic_access_fix(topic, &["Write", "Describe"]))
 }
 
-/// Reports a topic that does not exist. This is not an error, because it may be created with its first event.
+/// Reports a topic that does not exist. This is not an error, because it may be created with its
+/// first event.
 fn missing_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     if let Some(creation) = &cluster.create_topics {
         let message = format!(
@@ -97,7 +99,8 @@ fn describe_creation(creation: &CreateTopics) -> String {
     }
 }
 
-/// Reports which topics' settings could be read, and which could not. These are only notes, because `run` works without them.
+/// Reports which topics' settings could be read, and which could not. These are only notes, because
+/// `run` works without them.
 fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     // A topic has no settings only if they could not be read.
     let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =

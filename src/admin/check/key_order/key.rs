@@ -11,7 +11,8 @@ use crate::outbox::Role;
 pub(super) enum ResolvedName {
     /// The value is this text in every row.
     Fixed(String),
-    /// The value may differ between rows. The string is the name of the column's role, or else the name as written.
+    /// The value may differ between rows. The string is the name of the column's role, or else the
+    /// name as written.
     Varying(String),
 }
 
@@ -30,17 +31,20 @@ impl<'a> OrderingKey<'a> {
         key
     }
 
-    /// Returns the roles and columns of the key, as the configuration names them. Roles without a column are left out.
+    /// Returns the roles and columns of the key, as the configuration names them. Roles without a
+    /// column are left out.
     pub(super) fn names(&self) -> Vec<&'a str> {
         self.table.ordering_key().into_iter().filter(|name| self.is_column(name)).collect()
     }
 
-    /// Returns false for metadata such as `@lsn`, and for a role that is configured to have no column.
+    /// Returns false for metadata such as `@lsn`, and for a role that is configured to have no
+    /// column.
     fn is_column(&self, name: &str) -> bool {
         !name.starts_with('@') && self.table.columns.get(name) != Some(&ColumnConfig::Null)
     }
 
-    /// Returns the `order_by` setting that adds `name` to the key, or `None` if `name` is not a column.
+    /// Returns the `order_by` setting that adds `name` to the key, or `None` if `name` is not a
+    /// column.
     pub(super) fn order_by_with(&self, name: &str) -> Option<String> {
         let names = if self.is_absent() { Vec::new() } else { self.names() };
         let names: Vec<_> = names.into_iter().chain([name]).map(yaml_scalar).collect();
@@ -75,7 +79,8 @@ impl<'a> OrderingKey<'a> {
         matches!(resolved, ResolvedName::Fixed(_)) || self.parts.contains(resolved)
     }
 
-    /// Whether the table's events have no ordering key, because it has neither `order_by` nor an aggregate ID.
+    /// Whether the table's events have no ordering key, because it has neither `order_by` nor an
+    /// aggregate ID.
     pub(super) fn is_absent(&self) -> bool {
         let id = self.table.columns.get(Role::AggregateId.name());
         self.table.order_by.is_empty() && id == Some(&ColumnConfig::Null)
@@ -85,8 +90,8 @@ impl<'a> OrderingKey<'a> {
         format!("{}.{}", self.table.schema, self.table.table)
     }
 
-    /// Suggests a template for the message key that depends only on the ordering key, and spreads the keys over the
-    /// partitions: `${aggregate_id}`, or `${a}-${b}` for `order_by: [a, b]`.
+    /// Suggests a template for the message key that depends only on the ordering key, and spreads
+    /// the keys over the partitions: `${aggregate_id}`, or `${a}-${b}` for `order_by: [a, b]`.
     pub(super) fn suggested_message_key(&self) -> String {
         if self.table.order_by.is_empty() {
             return format!("${{{}}}", Role::AggregateId.name());

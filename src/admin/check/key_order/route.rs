@@ -1,4 +1,5 @@
-//! Analyzes one route for the rows of one table: which ordering keys it matches, and where it sends their events.
+//! Analyzes one route for the rows of one table: which ordering keys it matches, and where it sends
+//! their events.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,22 @@ pub(super) struct TableRoute<'a> {
     /// The route's position in the configuration, starting at 1.
     pub(super) number: usize,
     pub(super) config: &'a RouteConfig,
-    /// The scope within which events stay in order: the index of the sink, and for Kafka and FIFO destinations the canonical template of the
-    /// topic. Two routes have the same topic if these templates are equal.
+    /// The scope within which events stay in order: the index of the sink, and for Kafka and FIFO
+    /// destinations the canonical template of the topic. Two routes have the same topic if
+    /// these templates are equal.
     pub(super) destination: (usize, Option<String>),
     /// The route's first splitting column, or `None` if it matches whole keys.
     pub(super) splitting_column: Option<&'a str>,
     /// The route's conditions on parts of the ordering key, by resolved name.
     key_conditions: BTreeMap<String, &'a MatchConfig>,
-    /// Maps a resolved name to its value, if the route's condition on it accepts a single value, as in `match: {region: eu}`.
+    /// Maps a resolved name to its value, if the route's condition on it accepts a single value,
+    /// as in `match: {region: eu}`.
     fixed_values: BTreeMap<String, String>,
 }
 
 impl<'a> TableRoute<'a> {
-    /// Analyzes `route` for the table of `key`. Returns `None` if it can match no event of that table.
+    /// Analyzes `route` for the table of `key`. Returns `None` if it can match no event of that
+    /// table.
     pub(super) fn new(
         config: &Config,
         key: &OrderingKey<'_>,
@@ -38,7 +42,8 @@ impl<'a> TableRoute<'a> {
             let is_key_part = key.determines(&resolved);
             let matcher = &condition.accepts;
             match resolved {
-                // Every row of the table has this value, so the condition rejects either all rows or none.
+                // Every row of the table has this value, so the condition rejects either all rows
+                // or none.
                 ResolvedName::Fixed(text) if !matcher.accepts(text.as_bytes()) => {
                     return None;
                 }
@@ -76,7 +81,8 @@ impl<'a> TableRoute<'a> {
         Some(route)
     }
 
-    /// Whether the route sends its events to a Kafka topic, or to a queue or topic that may be FIFO.
+    /// Whether the route sends its events to a Kafka topic, or to a queue or topic that may be
+    /// FIFO.
     pub(super) fn orders_by_message_key(&self) -> bool {
         let (_, topic) = &self.destination;
         topic.is_some()
@@ -100,7 +106,8 @@ impl<'a> TableRoute<'a> {
         })
     }
 
-    /// Whether this route certainly matches every event of the keys that both `first` and `second` match.
+    /// Whether this route certainly matches every event of the keys that both `first` and `second`
+    /// match.
     pub(super) fn covers_shared_keys(&self, first: &Self, second: &Self) -> bool {
         if self.splitting_column.is_some() {
             return false;
@@ -128,11 +135,12 @@ impl<'a> TableRoute<'a> {
         })
     }
 
-    /// Renders the template `text` with its names resolved and fixed values filled in, so that two spellings of the same
-    /// topic compare equal. The result is only for comparison.
+    /// Renders the template `text` with its names resolved and fixed values filled in, so that two
+    /// spellings of the same topic compare equal. The result is only for comparison.
     fn canonical_template(&self, key: &OrderingKey<'_>, text: &TemplateText) -> String {
         let rendered = render_template(text, |name, filters| match self.resolve(key, name) {
-            // A placeholder's filters transform its value. Their names are appended, so that different filters compare unequal.
+            // A placeholder's filters transform its value. Their names are appended, so that
+            // different filters compare unequal.
             ResolvedName::Fixed(text) => text + filters,
             ResolvedName::Varying(name) => format!("${{{name}{filters}}}"),
         });
@@ -150,7 +158,8 @@ impl<'a> TableRoute<'a> {
         self.fixed_values.get(name).cloned().map_or(resolved, ResolvedName::Fixed)
     }
 
-    /// Names the route for a message, such as "route 2 (topic `orders`)", with the sink's own word for a topic.
+    /// Names the route for a message, such as "route 2 (topic `orders`)", with the sink's own word
+    /// for a topic.
     pub(super) fn describe(&self) -> String {
         let (kind, name) = match &self.config.target {
             TargetConfig::Topic { topic, rules, .. } => (rules.word, topic),
@@ -165,13 +174,15 @@ impl<'a> TableRoute<'a> {
 fn is_implied_by(condition: &MatchConfig, premises: &[&MatchConfig]) -> bool {
     let all_premises_accept =
         |text: &str| premises.iter().all(|premise| premise.accepts(text.as_bytes()));
-    // One premise is enough for the proof: if it lists its values, then every value that all premises accept is in that list.
+    // One premise is enough for the proof: if it lists its values, then every value that all
+    // premises accept is in that list.
     premises.iter().any(|premise| match premise {
         MatchConfig::Texts(texts) => {
             let mut common_values = texts.iter().filter(|text| all_premises_accept(text.as_str()));
             common_values.all(|text| condition.accepts(text.as_bytes()))
         }
-        // The values of a regular expression cannot be listed, so only an identical one is known to accept them.
+        // The values of a regular expression cannot be listed, so only an identical one is known to
+        // accept them.
         MatchConfig::Regex(regex) => {
             matches!(condition, MatchConfig::Regex(own) if own.as_str() == regex.as_str())
         }
@@ -191,7 +202,8 @@ pub(super) fn show_template(text: &TemplateText) -> String {
     render_template(text, |name, filters| format!("${{{name}{filters}}}"))
 }
 
-/// Renders a template. `placeholder` formats each placeholder from its name and its filters, which are given as `|a|b`.
+/// Renders a template. `placeholder` formats each placeholder from its name and its filters, which
+/// are given as `|a|b`.
 fn render_template(text: &TemplateText, placeholder: impl Fn(&str, &str) -> String) -> String {
     let part = |part: &TemplatePart| match part {
         TemplatePart::Literal(text) => text.replace('$', "$$"),

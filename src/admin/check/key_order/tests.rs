@@ -1,10 +1,13 @@
-//! Tests the warnings for routes that split the events of one ordering key over several destinations or partitions.
+//! Tests the warnings for routes that split the events of one ordering key over several
+//! destinations or partitions.
 //!
-//! Each case is a configuration with the table `public.outbox`, a Kafka sink `k` and a RabbitMQ sink `r`. It gives the routes
-//! and any further table settings as inline YAML. The table settings are empty, or start with a comma.
+//! Each case is a configuration with the table `public.outbox`, a Kafka sink `k` and a RabbitMQ
+//! sink `r`. It gives the routes and any further table settings as inline YAML. The table settings
+//! are empty, or start with a comma.
 //!
-//! By default, the ordering key is the aggregate type and ID, the message key is `${aggregate_id}`, and the topic depends only on the
-//! aggregate type. An event takes the first route that matches it. All exchanges of one RabbitMQ sink count as one destination.
+//! By default, the ordering key is the aggregate type and ID, the message key is `${aggregate_id}`,
+//! and the topic depends only on the aggregate type. An event takes the first route that matches
+//! it. All exchanges of one RabbitMQ sink count as one destination.
 
 use super::*;
 use crate::outbox::{Column, types};
@@ -18,7 +21,8 @@ fn warnings(table_settings: &str, routes: &str) -> Vec<String> {
     warnings_with_columns(None, table_settings, routes)
 }
 
-/// Returns the warnings for a table with these space-separated `columns`, or with unknown columns for `None`.
+/// Returns the warnings for a table with these space-separated `columns`, or with unknown columns
+/// for `None`.
 #[track_caller]
 fn warnings_with_columns(columns: Option<&str>, table_settings: &str, routes: &str) -> Vec<String> {
     let text = format!(
@@ -47,7 +51,8 @@ fn assert_no_warnings(table_settings: &str, routes: &str) {
     assert_eq!(warnings(table_settings, routes), NO_WARNINGS);
 }
 
-/// Asserts which routes get warnings. `expected` has the route numbers of each warning, such as `"1, 2"`.
+/// Asserts which routes get warnings. `expected` has the route numbers of each warning, such as
+/// `"1, 2"`.
 #[track_caller]
 fn assert_warned_routes(routes: &str, expected: &[&str]) {
     let numbers = |line: String| {
@@ -126,7 +131,8 @@ fn a_suggested_ordering_key_has_only_columns_of_the_table() {
         "[aggregate_id, topic]`"
     );
     assert_eq!(suggestion("id topic payload", key_route).unwrap(), "[topic]`");
-    // Without aggregate columns or a message key, the events have no order that the topic could break.
+    // Without aggregate columns or a message key, the events have no order that the topic could
+    // break.
     assert_eq!(
         warnings_with_columns(Some("id topic payload"), NO_TABLE_SETTINGS, topic_route),
         NO_WARNINGS,
@@ -141,7 +147,8 @@ fn routes_that_split_a_key_between_destinations_get_a_warning() {
         "{match: {event_type: Paid}, sink: r, exchange: e}, {sink: k, topic: t}",
         &["1, 2"],
     );
-    // Routes 1 and 2 each take part of a key's events. Each gets a warning, which also names the later routes that take the rest.
+    // Routes 1 and 2 each take part of a key's events. Each gets a warning, which also names the
+    // later routes that take the rest.
     assert_warned_routes(
         "{match: {event_type: A}, sink: k, topic: a}, {match: {event_type: B}, sink: k, topic: b}, {sink: k}",
         &["1, 2, 3", "2, 3"],

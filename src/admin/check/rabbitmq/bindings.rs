@@ -10,9 +10,9 @@ use crate::report::finding::Finding;
 /// The most findings of one kind, and the most queue names, that are listed.
 const MAX_LISTED: usize = 20;
 
-/// Returns a finding for each problem, and a summary of the bound routing keys. `destinations` are `(exchange, routing key)`
-/// pairs. Those in `optional` need no queue, because their routes drop unroutable events.
-/// `subject` names the sink in each finding.
+/// Returns a finding for each problem, and a summary of the bound routing keys. `destinations` are
+/// `(exchange, routing key)` pairs. Those in `optional` need no queue, because their routes drop
+/// unroutable events. `subject` names the sink in each finding.
 pub(super) fn check(
     subject: &str,
     topology: &Topology,
@@ -77,7 +77,8 @@ pub(super) fn check(
             )
         }
     };
-    // The summary is omitted if no destination reaches a queue, because the findings above then cover all of them.
+    // The summary is omitted if no destination reaches a queue, because the findings above then
+    // cover all of them.
     if destinations.is_empty() || routed_count > 0 {
         findings.push(Finding::ok(subject, message));
     }
@@ -159,7 +160,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds a topology without policies from the management API's JSON. Each binding is `[exchange, routing key, queue]`.
+    /// Builds a topology without policies from the management API's JSON. Each binding is
+    /// `[exchange, routing key, queue]`.
     fn topology(exchanges: Value, queues: Value, bindings: Value) -> Topology {
         let queue_binding = |source, destination: &str, key| {
             json!({
@@ -180,7 +182,8 @@ mod tests {
         )
     }
 
-    /// Checks these `(exchange, routing key)` pairs, and returns the severity and message of each finding.
+    /// Checks these `(exchange, routing key)` pairs, and returns the severity and message of each
+    /// finding.
     fn lines(topology: &Topology, destinations: &[(&str, &str)]) -> Vec<String> {
         let destinations =
             destinations.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));

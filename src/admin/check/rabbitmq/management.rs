@@ -16,7 +16,8 @@ use crate::net::password;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-/// The fields to request for each queue. Without this list, the broker would also count the queue's messages.
+/// The fields to request for each queue. Without this list, the broker would also count the queue's
+/// messages.
 const QUEUE_COLUMNS: &str = "name,vhost,type,durable,auto_delete,exclusive,arguments,\
                              effective_policy_definition,operator_policy";
 
@@ -49,7 +50,8 @@ pub(super) struct ResourceAlarm {
     pub(super) resource: String,
 }
 
-/// Reads the exchanges and queues of `vhost`, and the bindings that are reachable from `target_exchanges`.
+/// Reads the exchanges and queues of `vhost`, and the bindings that are reachable from
+/// `target_exchanges`.
 ///
 /// # Errors
 ///
@@ -68,7 +70,8 @@ pub(super) async fn read_topology(
         queue.set_broker_version(&broker.rabbitmq_version);
     }
 
-    // A user with only the tag `management` may not read policies. They are needed only to find alternate exchanges.
+    // A user with only the tag `management` may not read policies. They are needed only to find
+    // alternate exchanges.
     let policies = match api.get(&format!("/api/policies/{vhost}")).await {
         Ok(policies) => policies,
         Err(failure) if matches!(failure.error_code(), Some("401" | "403")) => Vec::new(),
@@ -77,7 +80,8 @@ pub(super) async fn read_topology(
     let bindings = Vec::new();
     let mut topology = Topology::new(exchanges, queues, bindings, policies);
 
-    // Bindings are read per exchange. The API does not page them, and the full list has at least one for each queue.
+    // Bindings are read per exchange. The API does not page them, and the full list has at least
+    // one for each queue.
     let mut seen = BTreeSet::new();
     let mut to_visit = target_exchanges;
     while let Some(name) = to_visit.pop() {
@@ -114,8 +118,8 @@ impl<'a> ManagementApi<'a> {
         Ok(Self { config, tls, credentials: Credentials::Password { username, password } })
     }
 
-    /// Returns the cluster's alarms that block publishers, or none if the request fails. Unlike `/api/nodes`, this
-    /// endpoint needs no `monitoring` tag.
+    /// Returns the cluster's alarms that block publishers, or none if the request fails. Unlike
+    /// `/api/nodes`, this endpoint needs no `monitoring` tag.
     pub(super) async fn alarms(&self) -> Vec<ResourceAlarm> {
         let response = self.peer().get("/api/health/checks/alarms").await.ok();
         let check = response.and_then(|it| serde_json::from_slice::<AlarmCheck>(it.body()).ok());

@@ -1,6 +1,8 @@
-//! Finds the settings with which a RabbitMQ queue can lose messages after the broker has confirmed them.
+//! Finds the settings with which a RabbitMQ queue can lose messages after the broker has confirmed
+//! them.
 //!
-//! `pgoutbox check` prints a warning for each. A setting comes from a queue argument (`x-NAME`) or a policy (`NAME`).
+//! `pgoutbox check` prints a warning for each. A setting comes from a queue argument (`x-NAME`) or
+//! a policy (`NAME`).
 
 use std::borrow::Cow;
 
@@ -9,8 +11,8 @@ use serde_json::Value;
 
 use crate::primitives::shell;
 
-/// How often a quorum queue redelivers a message before it drops it, unless configured otherwise. This default exists from
-/// RabbitMQ 4.0 on. Earlier versions have no limit by default.
+/// How often a quorum queue redelivers a message before it drops it, unless configured otherwise.
+/// This default exists from RabbitMQ 4.0 on. Earlier versions have no limit by default.
 const DEFAULT_DELIVERY_LIMIT: i64 = 20;
 
 /// A queue as the management API shows it.
@@ -29,13 +31,15 @@ pub(super) struct Queue {
     kind: String,
     #[serde(default)]
     arguments: Value,
-    /// The settings that policies apply to the queue. Older brokers send an empty list if there are none.
+    /// The settings that policies apply to the queue. Older brokers send an empty list if there
+    /// are none.
     #[serde(default)]
     effective_policy_definition: Value,
     /// The name of the operator policy that applies to the queue.
     #[serde(default)]
     operator_policy: Option<String>,
-    /// The broker's default, if its version has one. [`Queue::set_broker_version`] sets this field and the next.
+    /// The broker's default, if its version has one. [`Queue::set_broker_version`] sets this field
+    /// and the next.
     #[serde(skip)]
     default_delivery_limit: Option<i64>,
     #[serde(skip)]
@@ -78,10 +82,11 @@ const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
-/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream takes a message for a duplicate unless its sequence number
-/// is the highest so far. After a leader change, the broker resends unconfirmed messages with numbers from the wrong counter: that of the
-/// channel, which is higher because it also counts the messages to other queues. New messages use the stream's own counter again, so the
-/// stream discards them.
+/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream takes a message for
+/// a duplicate unless its sequence number is the highest so far. After a leader change, the broker
+/// resends unconfirmed messages with numbers from the wrong counter: that of the channel, which is
+/// higher because it also counts the messages to other queues. New messages use the stream's own
+/// counter again, so the stream discards them.
 const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
@@ -98,7 +103,8 @@ impl Queue {
         Self { name, kind, durable: true, ..Self::default() }
     }
 
-    /// Records the defaults and the behavior that depend on the broker's `version`, such as `4.0.5`.
+    /// Records the defaults and the behavior that depend on the broker's `version`, such as
+    /// `4.0.5`.
     pub(super) fn set_broker_version(&mut self, version: &str) {
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
         let has_default_limit = major.is_some_and(|major| major >= 4);
@@ -106,7 +112,8 @@ impl Queue {
         self.is_before_version_4 = major.is_some_and(|major| major < 4);
     }
 
-    /// Returns the ways in which the queue can lose confirmed messages. A stream's retention is intended, so it is left out.
+    /// Returns the ways in which the queue can lose confirmed messages. A stream's retention is
+    /// intended, so it is left out.
     pub(super) fn loss_risks(&self) -> Vec<LossRisk> {
         let has_dead_letters = self.has_setting("dead-letter-exchange");
         let is_stream = self.kind == "stream";
@@ -137,8 +144,9 @@ impl Queue {
         risks
     }
 
-    /// Checks a queue with a length limit, which drops its oldest message when full unless it is set to reject new ones.
-    /// On a classic queue, the argument overrides a policy. On a quorum queue, the policy overrides the argument.
+    /// Checks a queue with a length limit, which drops its oldest message when full unless it is
+    /// set to reject new ones. On a classic queue, the argument overrides a policy. On a quorum
+    /// queue, the policy overrides the argument.
     fn overflow_risk(&self) -> Option<LossRisk> {
         if self.kind == "stream"
             || !(self.has_setting("max-length") || self.has_setting("max-length-bytes"))
@@ -160,9 +168,11 @@ impl Queue {
         }
     }
 
-    /// Returns how often a message can be redelivered before it is dropped, or `None` if that is unlimited.
+    /// Returns how often a message can be redelivered before it is dropped, or `None` if that is
+    /// unlimited.
     fn delivery_limit(&self) -> Option<i64> {
-        // Only RabbitMQ 4.0 and later have a default limit, so the last two arms use its presence to tell the versions apart.
+        // Only RabbitMQ 4.0 and later have a default limit, so the last two arms use its presence
+        // to tell the versions apart.
         match (self.default_delivery_limit, self.configured_delivery_limits().min()) {
             (default, None) => default,
             // Before RabbitMQ 4.0, a negative limit acts like 0.
@@ -194,8 +204,9 @@ impl Queue {
         LossRisk { message: message.into(), fix }
     }
 
-    /// Returns the fix that removes the default delivery limit. It uses an operator policy, which is merged with the
-    /// queue's ordinary policy, whereas a second ordinary policy would replace it.
+    /// Returns the fix that removes the default delivery limit. It uses an operator policy, which
+    /// is merged with the queue's ordinary policy, whereas a second ordinary policy would
+    /// replace it.
     fn unlimited_deliveries_fix(&self) -> String {
         let Self { name, vhost, operator_policy, .. } = self;
         if let Some(policy) = operator_policy {
@@ -281,7 +292,8 @@ mod tests {
 
     #[test]
     fn the_effective_delivery_limit_is_reported_unless_there_is_a_dead_letter_exchange() {
-        // This returns the limit that the warning for a quorum queue names, or `None` if there is no warning.
+        // This returns the limit that the warning for a quorum queue names, or `None` if there is
+        // no warning.
         let reported_limit = |version, argument: Value, policy: Value| {
             let mut queue: Queue = serde_json::from_value(json!({
                 "name": "q", "durable": true, "type": "quorum",
@@ -294,7 +306,8 @@ mod tests {
             let loss = losses.into_iter().next()?;
             loss.message.split_whitespace().find_map(|word| word.parse::<i64>().ok())
         };
-        // This object has both spellings of the setting, so that it can serve as the queue's arguments or as its policy.
+        // This object has both spellings of the setting, so that it can serve as the queue's
+        // arguments or as its policy.
         let limit_of = |limit: i64| json!({"delivery-limit": limit, "x-delivery-limit": limit});
         let none = || json!({});
 
@@ -306,7 +319,8 @@ mod tests {
         assert_eq!(reported_limit("4.0.5", none(), json!({"dead-letter-exchange": "dlx"})), None);
         assert_eq!(reported_limit("3.10.8", none(), none()), None);
         assert_eq!(reported_limit("3.10.8", limit_of(5), none()), Some(5));
-        // Before 4.0, a negative limit acts like 0, so a message is dropped as soon as a consumer returns it to the queue.
+        // Before 4.0, a negative limit acts like 0, so a message is dropped as soon as a consumer
+        // returns it to the queue.
         assert_eq!(reported_limit("3.10.8", limit_of(-1), none()), Some(0), "at the first return");
     }
 

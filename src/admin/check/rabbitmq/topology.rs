@@ -1,8 +1,9 @@
-//! Models a RabbitMQ virtual host's exchanges, queues and bindings, so that `pgoutbox check` can find the queues that a
-//! routing key leads to.
+//! Models a RabbitMQ virtual host's exchanges, queues and bindings, so that `pgoutbox check` can
+//! find the queues that a routing key leads to.
 //!
-//! This module does no I/O: `management` reads the objects from the broker. It follows RabbitMQ's rules for direct, fanout
-//! and topic exchanges. For other types (headers, plugins), the outcome is reported as unknown.
+//! This module does no I/O: `management` reads the objects from the broker. It follows RabbitMQ's
+//! rules for direct, fanout and topic exchanges. For other types (headers, plugins), the outcome is
+//! reported as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +106,8 @@ impl Topology {
         }
     }
 
-    /// Returns the exchanges to which `source` can pass a message: those bound to it, and its alternate exchange.
+    /// Returns the exchanges to which `source` can pass a message: those bound to it, and its
+    /// alternate exchange.
     pub(super) fn next_exchanges(&self, source: &str) -> Vec<String> {
         let bindings = self.bindings.get(source).into_iter().flatten();
         let bound = bindings
@@ -116,8 +118,8 @@ impl Topology {
         bound.chain(alternate).map(str::to_owned).collect()
     }
 
-    /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)` pairs.
-    /// `creation` has the sink's settings for missing exchanges and queues.
+    /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)`
+    /// pairs. `creation` has the sink's settings for missing exchanges and queues.
     pub(super) fn add_planned_objects(
         &mut self,
         creation: &CreateExchanges,
@@ -156,8 +158,8 @@ impl Topology {
         self.queues.entry(name.to_owned()).or_insert_with(queue);
     }
 
-    /// Returns where a message goes that is published to `exchange` (the empty name is the default exchange)
-    /// with `routing_key`.
+    /// Returns where a message goes that is published to `exchange` (the empty name is the default
+    /// exchange) with `routing_key`.
     pub(super) fn route(&self, exchange: &str, routing_key: &str) -> RoutingOutcome {
         match self.exchanges.get(exchange) {
             None if !exchange.is_empty() => return RoutingOutcome::NoExchange,
@@ -208,7 +210,8 @@ impl Topology {
         }
     }
 
-    /// Returns the exchange that receives what `exchange` cannot route. Its own argument overrides a policy.
+    /// Returns the exchange that receives what `exchange` cannot route. Its own argument overrides
+    /// a policy.
     fn alternate_exchange<'a>(&'a self, exchange: &'a Exchange) -> Option<&'a str> {
         let own = exchange.arguments.get("alternate-exchange").and_then(Value::as_str);
         let by_policy =
@@ -217,8 +220,8 @@ impl Topology {
     }
 }
 
-/// Returns the function with which an exchange of the type `kind` matches a binding key against a routing key. Returns
-/// `None` for a type that does not route by the keys alone.
+/// Returns the function with which an exchange of the type `kind` matches a binding key against a
+/// routing key. Returns `None` for a type that does not route by the keys alone.
 fn key_matcher(kind: &str) -> Option<fn(&str, &str) -> bool> {
     match kind {
         "direct" => Some(|binding, key| binding == key),
@@ -254,7 +257,8 @@ mod tests {
         names.iter().map(queue).collect()
     }
 
-    /// Builds a binding for each `(source, key, destination)`. A capitalized destination is an exchange, and any other a queue.
+    /// Builds a binding for each `(source, key, destination)`. A capitalized destination is an
+    /// exchange, and any other a queue.
     fn bindings(bindings: &[(&str, &str, &str)]) -> Vec<Binding> {
         let binding = |(source, key, destination): &(&str, &str, &str)| Binding {
             source: (*source).to_owned(),

@@ -1,4 +1,5 @@
-//! Finds a connector or a Kafka Connect worker in a flat list of names and values, for `pgoutbox import`.
+//! Finds a connector or a Kafka Connect worker in a flat list of names and values, for `pgoutbox
+//! import`.
 //!
 //! The list is a properties file or a set of environment variables. Each entry is a `Scalar`, whose
 //! `path` is the name.
@@ -33,18 +34,19 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     contents.count_towards_limits(text.lines().count())?;
     let variables = parse_variables(text, line);
     let mut properties = properties::parse(text, line);
-    // Debezium Server runs with the Quarkus profile `prod`, whose entries override the plain ones. They are sorted to the end,
-    // because the last value of a repeated option wins.
+    // Debezium Server runs with the Quarkus profile `prod`, whose entries override the plain ones.
+    // They are sorted to the end, because the last value of a repeated option wins.
     properties.sort_by_key(|entry| entry.path.starts_with(PROD_PROFILE_PREFIX));
-    // Every variable also parses as a property. The text is an environment if more than half of its entries are variables.
+    // Every variable also parses as a property. The text is an environment if more than half of its
+    // entries are variables.
     let is_environment = variables.len() * 2 > properties.len();
     let entries = if is_environment { &variables } else { &properties };
     let container_image = None;
     add_if_recognized(contents, entries, container_image)
 }
 
-/// Adds `entries` to `contents` if they configure a connector, a Debezium Server or a worker. `image` is the image of the
-/// container whose environment they are, if it is known.
+/// Adds `entries` to `contents` if they configure a connector, a Debezium Server or a worker.
+/// `image` is the image of the container whose environment they are, if it is known.
 pub(super) fn add_if_recognized(
     contents: &mut FileContents,
     entries: &[Scalar],
@@ -58,12 +60,13 @@ pub(super) fn add_if_recognized(
             named.filter_map(|(name, entry)| Some(Setting::from_scalar(rename(name)?, entry)));
         Options::of(settings).map(restore_alias_spelling)
     };
-    // Builds the options of a Debezium Server. Removing `debezium.source.` or `debezium.` gives them Kafka Connect's names.
+    // Builds the options of a Debezium Server. Removing `debezium.source.` or `debezium.` gives
+    // them Kafka Connect's names.
     let server_options =
         || options(&|name| name.starts_with("debezium.").then(|| without_server_prefix(name)));
 
-    // Whatever precedes `connector.class` is the prefix of all of the connector's options. If several names end that way, the shortest
-    // prefix is used.
+    // Whatever precedes `connector.class` is the prefix of all of the connector's options. If
+    // several names end that way, the shortest prefix is used.
     let prefix = names
         .iter()
         .filter_map(|name| name.strip_suffix(CONNECTOR_CLASS_OPTION))
@@ -109,8 +112,9 @@ fn unquoted(value: &str) -> String {
     }
 }
 
-/// Converts a variable name to its option name, by the rules of MicroProfile Config: `DEBEZIUM_SINK_TYPE` becomes
-/// `debezium.sink.type`. A name with lowercase letters is an option name already, and only loses its profile.
+/// Converts a variable name to its option name, by the rules of MicroProfile Config:
+/// `DEBEZIUM_SINK_TYPE` becomes `debezium.sink.type`. A name with lowercase letters is an option
+/// name already, and only loses its profile.
 fn option_name(name: &str) -> String {
     if name.contains(|c: char| c.is_ascii_lowercase()) {
         return name.trim_start_matches(PROD_PROFILE_PREFIX).to_owned();
@@ -122,9 +126,10 @@ fn option_name(name: &str) -> String {
     words.collect::<Vec<_>>().join(".")
 }
 
-/// Restores the spelling of *aliases*, the names that the options `transforms` and `predicates` list, within other options' names.
-/// A variable's name loses their capitals and dashes. For example, with `transforms=My-Box`, the option `transforms.my.box.type`
-/// becomes `transforms.My-Box.type`.
+/// Restores the spelling of *aliases*, the names that the options `transforms` and `predicates`
+/// list, within other options' names. A variable's name loses their capitals and dashes. For
+/// example, with `transforms=My-Box`, the option `transforms.my.box.type` becomes
+/// `transforms.My-Box.type`.
 fn restore_alias_spelling(mut options: Options) -> Options {
     const MAX_ALIASES: usize = 100;
 

@@ -1,5 +1,5 @@
-//! Reads connectors from JSON, for `pgoutbox import`. This module validates the syntax, and then passes each value to the
-//! YAML reader in `tree`, because JSON is a subset of YAML.
+//! Reads connectors from JSON, for `pgoutbox import`. This module validates the syntax, and then
+//! passes each value to the YAML reader in `tree`, because JSON is a subset of YAML.
 
 use serde::de::IgnoredAny;
 
@@ -9,7 +9,8 @@ use crate::config::{ConfigError, Location};
 /// How many additional items each top-level value counts as, because it starts a new YAML parser.
 const PARSER_START_COST_ITEMS: usize = 10;
 
-/// Whether a text that begins with `first_line` looks like JSON. `{{` begins a Helm template instead.
+/// Whether a text that begins with `first_line` looks like JSON. `{{` begins a Helm template
+/// instead.
 pub(super) fn is_json(first_line: &str) -> bool {
     let is_list = first_line.strip_prefix('[').is_some_and(|rest| {
         rest.trim_start().chars().next().is_none_or(|c| matches!(c, '{' | '"' | ']'))
@@ -34,8 +35,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     Ok(())
 }
 
-/// Converts lenient JSON to standard JSON. It removes comments and trailing commas, and quotes bare template variables
-/// such as `${PORT}`. Strings are not changed.
+/// Converts lenient JSON to standard JSON. It removes comments and trailing commas, and quotes bare
+/// template variables such as `${PORT}`. Strings are not changed.
 fn to_standard_json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
@@ -57,12 +58,14 @@ fn to_standard_json(text: &str) -> String {
                 while chars.next_if(|c| *c != '\n').is_some() {}
             }
             '$' if chars.peek() == Some(&'{') => {
-                // Put `${NAME}` in quotes. `name` is `{NAME`, so the dollar sign and the closing brace are added back.
+                // Put `${NAME}` in quotes. `name` is `{NAME`, so the dollar sign and the closing
+                // brace are added back.
                 let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                 out.push_str(&format!("\"${name}}}\""));
             }
             '}' | ']' => {
-                // A trailing comma is replaced by a space, so that the columns in error messages stay correct. `comma` is its index.
+                // A trailing comma is replaced by a space, so that the columns in error messages
+                // stay correct. `comma` is its index.
                 if let Some(comma) = out.trim_end().strip_suffix(',').map(str::len) {
                     out.replace_range(comma..=comma, " ");
                 }
@@ -76,7 +79,8 @@ fn to_standard_json(text: &str) -> String {
     out
 }
 
-/// Converts a syntax error in a text that begins on `line`, and shifts its location to be relative to the whole file.
+/// Converts a syntax error in a text that begins on `line`, and shifts its location to be relative
+/// to the whole file.
 fn syntax_error(error: &serde_json::Error, line: u32) -> ConfigError {
     let number = |number| u32::try_from(number).unwrap_or(u32::MAX);
     let location = Location { line: number(error.line()), column: number(error.column()) };

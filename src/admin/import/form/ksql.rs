@@ -1,4 +1,5 @@
-//! Reads connectors from ksqlDB's `CREATE SOURCE CONNECTOR name WITH ('option' = 'value', …);`, for `pgoutbox import`.
+//! Reads connectors from ksqlDB's `CREATE SOURCE CONNECTOR name WITH ('option' = 'value', …);`, for
+//! `pgoutbox import`.
 
 use std::sync::LazyLock;
 

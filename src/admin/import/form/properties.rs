@@ -1,14 +1,16 @@
-//! Parses Java's `.properties` format for `pgoutbox import`: `key=value` entries with escapes and continuation lines.
+//! Parses Java's `.properties` format for `pgoutbox import`: `key=value` entries with escapes and
+//! continuation lines.
 
 use crate::config::{Location, Scalar};
 
-/// Whether a file looks like a properties file, given its first line that is not a comment. There, `=` must precede any
-/// punctuation that suggests YAML, JSON or source code.
+/// Whether a file looks like a properties file, given its first line that is not a comment. There,
+/// `=` must precede any punctuation that suggests YAML, JSON or source code.
 pub(super) fn is_properties(first_line: &str) -> bool {
     first_line.chars().find(|c| matches!(c, '=' | ':' | '{' | '(')) == Some('=')
 }
 
-/// Returns the entries of `text`, which begins on `line` of its file. Each entry's `path` is its key.
+/// Returns the entries of `text`, which begins on `line` of its file. Each entry's `path` is its
+/// key.
 pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
     let mut entries = Vec::new();
     let mut lines = (line..).zip(text.lines());
@@ -27,7 +29,8 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
         }
 
         let (key, value) = split_entry(&line);
-        // The value is the end of the line, so the difference in length is its offset. Columns count from 1.
+        // The value is the end of the line, so the difference in length is its offset. Columns
+        // count from 1.
         let column = line.len().saturating_sub(value.len()).saturating_add(1);
         entries.push(Scalar {
             path: unescaped(key),
@@ -42,14 +45,15 @@ fn is_blank_or_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with(['#', '!'])
 }
 
-/// Whether the entry continues on the next line. That takes an odd number of trailing backslashes, because each pair
-/// stands for a literal backslash.
+/// Whether the entry continues on the next line. That takes an odd number of trailing backslashes,
+/// because each pair stands for a literal backslash.
 fn is_continued(line: &str) -> bool {
     let backslashes = line.bytes().rev().take_while(|byte| *byte == b'\\').count();
     backslashes % 2 == 1
 }
 
-/// Splits a line into its key and value. The key ends at the first unescaped `=`, `:` or whitespace.
+/// Splits a line into its key and value. The key ends at the first unescaped `=`, `:` or
+/// whitespace.
 fn split_entry(line: &str) -> (&str, &str) {
     let line = line.trim_start();
     let mut is_escaped = false;

@@ -1,4 +1,5 @@
-//! Finds the configurations of Debezium connectors in Markdown files and in the `.http` files of REST clients, for `pgoutbox import`.
+//! Finds the configurations of Debezium connectors in Markdown files and in the `.http` files of
+//! REST clients, for `pgoutbox import`.
 
 use super::{FileContents, line_after};
 use crate::config::ConfigError;
@@ -48,7 +49,8 @@ pub(super) fn read_http(
             let body = body.split("\n>").next().unwrap_or(body);
             contents.read_embedded(body, line_after(head, line))?;
         }
-        // The next request begins one line after this one ends, because `split` has removed the line break before `###`.
+        // The next request begins one line after this one ends, because `split` has removed the
+        // line break before `###`.
         line = line_after(request, line).saturating_add(1);
     }
     Ok(())

@@ -1,13 +1,14 @@
-//! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
-//! Debezium Operator, for `pgoutbox import`.
+//! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent
+//! for Kubernetes and the Debezium Operator, for `pgoutbox import`.
 
 use super::{Candidate, FileContents};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use crate::admin::import::worker::Worker;
 use crate::config::{ConfigError, Tree, TreeContent};
 
-/// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it was. `outer_name` is
-/// the name in the enclosing map, which applies to a connector without a name of its own.
+/// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it
+/// was. `outer_name` is the name in the enclosing map, which applies to a connector without a name
+/// of its own.
 pub(super) fn read_if_recognized(
     contents: &mut FileContents,
     tree: &Tree,
@@ -43,7 +44,8 @@ fn is_connector(spec: &Tree) -> bool {
     spec.text_at("class").is_some() && spec.at("config").or_else(|| spec.at("configs")).is_some()
 }
 
-/// Returns a connector's options and its class. Strimzi has the options under `config`, and Confluent under `configs`.
+/// Returns a connector's options and its class. Strimzi has the options under `config`, and
+/// Confluent under `configs`.
 fn connector_settings(spec: &Tree) -> Vec<Setting> {
     let no_prefix = "";
     [
@@ -54,7 +56,8 @@ fn connector_settings(spec: &Tree) -> Vec<Setting> {
     .concat()
 }
 
-/// Converts the `spec` of a `DebeziumServer` to the properties that the Debezium Operator would write for it.
+/// Converts the `spec` of a `DebeziumServer` to the properties that the Debezium Operator would
+/// write for it.
 fn debezium_server_settings(spec: &Tree) -> Vec<Setting> {
     let sink = format!("sink.{}", spec.text_at("sink.type").unwrap_or_default());
     let mut settings = spec.at("source").map(connector_settings).unwrap_or_default();
@@ -65,7 +68,8 @@ fn debezium_server_settings(spec: &Tree) -> Vec<Setting> {
         settings.extend(settings_under(spec, &format!("{part}.config"), part));
     }
 
-    // Transforms and predicates have the same layout. Each is collected with the prefix of its options.
+    // Transforms and predicates have the same layout. Each is collected with the prefix of its
+    // options.
     let mut plugins: Vec<(String, &Tree)> = Vec::new();
     if let Some(TreeContent::List(items)) = spec.at("transforms").map(|it| &it.content) {
         // The resource's transforms have no names, so they are numbered.
@@ -85,8 +89,8 @@ fn debezium_server_settings(spec: &Tree) -> Vec<Setting> {
     settings
 }
 
-/// Flattens the values at and under `path` into settings, in whose names `prefix` replaces `path`. For example, with the
-/// path `config` and an empty prefix, `config.slot.name` becomes `slot.name`.
+/// Flattens the values at and under `path` into settings, in whose names `prefix` replaces `path`.
+/// For example, with the path `config` and an empty prefix, `config.slot.name` becomes `slot.name`.
 fn settings_under(tree: &Tree, path: &str, prefix: &str) -> Vec<Setting> {
     let mut scalars = tree.at(path).map(Tree::scalars).unwrap_or_default();
     for scalar in &mut scalars {

@@ -1,4 +1,5 @@
-//! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script is never run.
+//! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script
+//! is never run.
 //!
 //! A connector can be in any word or here-document, whichever command receives it, or in
 //! environment variables.
@@ -15,15 +16,17 @@ use super::{Candidate, FileContents, MAX_ITEMS, NO_LOCATION, flat, static_regex}
 use crate::admin::import::options::Setting;
 use crate::config::{ConfigError, Location, Scalar};
 
-/// In Debezium's topic templates, `${routedByValue}` stands for the value of the routing column. If a script does not escape it,
-/// the lexer takes it for a shell variable and rewrites it to this text. This module changes it back.
+/// In Debezium's topic templates, `${routedByValue}` stands for the value of the routing column. If
+/// a script does not escape it, the lexer takes it for a shell variable and rewrites it to this
+/// text. This module changes it back.
 const ROUTED_BY_VALUE_AS_VARIABLE: &str = "${env:routedByValue}";
 
 /// Whether a line of `text` runs a command that is commonly used to deploy a connector.
 pub(super) fn is_script(text: &str) -> bool {
     static COMMAND: LazyLock<Regex> = LazyLock::new(|| {
         static_regex(concat!(
-            // The command begins a line, follows a separator outside a comment or assignment, or follows `NAME=$(`.
+            // The command begins a line, follows a separator outside a comment or assignment, or
+            // follows `NAME=$(`.
             r"(?m)^([^#=\n]*[ \t;|&(]|[A-Za-z_]+=.?\$\()?",
             r"(curl|curl\.exe|wget|docker|podman|kubectl|kcctl|cat)[ \t]"
         ))
@@ -43,7 +46,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     })?;
     contents.count_towards_limits(words.len())?;
 
-    // A request to `…/connectors/NAME/config` has the connector's name in its URL, which is another word of the same pipeline.
+    // A request to `…/connectors/NAME/config` has the connector's name in its URL, which is another
+    // word of the same pipeline.
     let connector_names_by_pipeline: HashMap<usize, &str> = words
         .iter()
         .filter_map(|word| Some((word.pipeline_id, name_in_url(&word.text)?)))
@@ -72,8 +76,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     Ok(())
 }
 
-/// Returns the part of `word` that may hold a connector, without a `-d` or `NAME=` before its JSON. Returns `None` if
-/// such a prefix is followed by a single line that is not JSON.
+/// Returns the part of `word` that may hold a connector, without a `-d` or `NAME=` before its JSON.
+/// Returns `None` if such a prefix is followed by a single line that is not JSON.
 fn embedded_text(word: &str) -> Option<&str> {
     static LEAD: LazyLock<Regex> = LazyLock::new(|| static_regex(r"^(-d|[A-Za-z0-9_-]+=)"));
     match LEAD.find(word).and_then(|lead| word.get(lead.end()..)) {
@@ -111,15 +115,15 @@ fn apply_script_context(candidate: &mut Candidate, word: &Word, name: Option<&st
     }
 }
 
-/// Looks for a connector or worker in the variables of each `docker run -e NAME=VALUE`, and in those that the script sets
-/// for itself.
+/// Looks for a connector or worker in the variables of each `docker run -e NAME=VALUE`, and in
+/// those that the script sets for itself.
 fn read_environments(contents: &mut FileContents, words: &[Word]) -> Result<(), ConfigError> {
     let mut script_variables = Vec::new();
     for command in words.chunk_by(|a, b| a.pipeline_id == b.pipeline_id) {
         let variables: Vec<Scalar> = command.iter().filter_map(parse_assignment).collect();
         if command.iter().any(|word| word.text == "run") {
-            // The image is taken to be the last word that contains "connect" and is not an assignment. It must also have a slash,
-            // as in `debezium/connect`.
+            // The image is taken to be the last word that contains "connect" and is not an
+            // assignment. It must also have a slash, as in `debezium/connect`.
             let mut texts = command.iter().map(|word| word.text.as_str());
             let image = texts.rfind(|text| text.contains("connect") && !text.contains('='));
             flat::add_if_recognized(
@@ -147,7 +151,8 @@ fn parse_assignment(word: &Word) -> Option<Scalar> {
     is_name.then(|| Scalar { path: name.to_owned(), text, location })
 }
 
-/// If two adjacent words contain curl's `-d @FILE`, returns an error that tells the user to import that file.
+/// If two adjacent words contain curl's `-d @FILE`, returns an error that tells the user to import
+/// that file.
 fn uploaded_file_error(pair: &[Word]) -> Option<ConfigError> {
     let [option, word] = pair else { return None };
     let is_data = ["-d", "--data", "--json"].iter().any(|it| option.text.starts_with(it));

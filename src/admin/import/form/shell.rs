@@ -1,8 +1,9 @@
-//! Splits a shell script into words without running it, so that `pgoutbox import` can search them for connectors.
+//! Splits a shell script into words without running it, so that `pgoutbox import` can search them
+//! for connectors.
 //!
-//! Quotes, escapes and here-documents follow POSIX. A variable that the script has set exactly once is replaced
-//! by its value, and any other variable becomes a reference, `${env:NAME}`. Expansions that cannot be evaluated, such as
-//! command substitutions, become a placeholder.
+//! Quotes, escapes and here-documents follow POSIX. A variable that the script has set exactly once
+//! is replaced by its value, and any other variable becomes a reference, `${env:NAME}`. Expansions
+//! that cannot be evaluated, such as command substitutions, become a placeholder.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -26,7 +27,8 @@ pub(super) struct Word {
     pub(super) substituted_variables: BTreeSet<String>,
 }
 
-/// Splits `script`, which begins on `line` of its file. Returns `None` if it exceeds `max_words` or another limit.
+/// Splits `script`, which begins on `line` of its file. Returns `None` if it exceeds `max_words` or
+/// another limit.
 pub(super) fn words(script: &str, line: u32, max_words: usize) -> Option<Vec<Word>> {
     let mut lexer = Lexer { rest: script, line, max_words, ..Lexer::default() };
     lexer.read_commands();
@@ -43,7 +45,8 @@ struct Lexer<'a> {
     max_words: usize,
     /// The here-documents that begin on the next line, each as its delimiter and its pipeline ID.
     pending_here_documents: Vec<(&'a str, usize)>,
-    /// The variables that the script has set, by name. The value is `None` if it is unknown or was set more than once.
+    /// The variables that the script has set, by name. The value is `None` if it is unknown or was
+    /// set more than once.
     variables: HashMap<String, Option<String>>,
     /// The names of the variables that were substituted in the current word.
     substituted_variables: BTreeSet<String>,
@@ -65,7 +68,8 @@ impl<'a> Lexer<'a> {
         while let Some(c) = self.rest.chars().next()
             && !self.exceeds_limits()
         {
-            // A line continuation is skipped, and the text of a here-string (`<<<`) is an ordinary word.
+            // A line continuation is skipped, and the text of a here-string (`<<<`) is an ordinary
+            // word.
             if self.eat("\\\n") || self.eat("<<<") {
                 continue;
             } else if self.eat("<<-") || self.eat("<<") {
@@ -110,8 +114,9 @@ impl<'a> Lexer<'a> {
             }
         }
 
-        // If the word is an assignment, record the variable's value. The name is taken from the raw text, `start`, because a quoted
-        // name assigns nothing. The value is unknown after `NAME+=…`, after a second assignment, or if any part of it is unknown.
+        // If the word is an assignment, record the variable's value. The name is taken from the raw
+        // text, `start`, because a quoted name assigns nothing. The value is unknown after
+        // `NAME+=…`, after a second assignment, or if any part of it is unknown.
         let name = start.split(|c| !is_name_char(c)).next().unwrap_or_default();
         if start.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', '+'])) {
             let value = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
@@ -136,7 +141,8 @@ impl<'a> Lexer<'a> {
             let delimiter = raw_delimiter.replace(['\'', '"', '\\'], "");
             let line = self.line;
             let start = self.rest;
-            // Consume the lines through the delimiter's. `length` counts the bytes before that line, which are the body.
+            // Consume the lines through the delimiter's. `length` counts the bytes before that
+            // line, which are the body.
             let mut length = 0;
             while !self.rest.is_empty() {
                 let is_last = self.take_while(|c| c != '\n').trim() == delimiter;
@@ -165,8 +171,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Appends the input up to the closing quote `end` to `text`, and applies escapes and expansions. `end` is `None` for a
-    /// here-document, which is read to the end of the input.
+    /// Appends the input up to the closing quote `end` to `text`, and applies escapes and
+    /// expansions. `end` is `None` for a here-document, which is read to the end of the input.
     fn read_expanded_until(&mut self, text: &mut String, end: Option<char>) {
         while let Some(c) = self.next().filter(|c| Some(*c) != end) {
             let is_escapable = |c: char| matches!(c, '$' | '`' | '\\' | '\n') || Some(c) == end;
@@ -195,7 +201,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads the expansion that follows `sign`, a dollar sign or a backquote, and appends its value to `text`.
+    /// Reads the expansion that follows `sign`, a dollar sign or a backquote, and appends its value
+    /// to `text`.
     fn read_expansion(&mut self, text: &mut String, sign: char) {
         let value = if sign == '`' {
             self.take_while(|c| c != '`');
@@ -204,7 +211,8 @@ impl<'a> Lexer<'a> {
         } else if self.eat("(") {
             self.depth += 1;
             self.read_commands();
-            // If a limit was exceeded, `depth` is not restored. That keeps `exceeds_limits` true, so the enclosing commands stop too.
+            // If a limit was exceeded, `depth` is not restored. That keeps `exceeds_limits` true,
+            // so the enclosing commands stop too.
             if !self.exceeds_limits() {
                 self.depth -= 1;
             }
@@ -238,13 +246,14 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Returns a variable's value, or a reference to it. `modifier` is the text after the name in `${NAME:-default}` and
-    /// similar expansions, and is empty for a plain `$NAME`.
+    /// Returns a variable's value, or a reference to it. `modifier` is the text after the name in
+    /// `${NAME:-default}` and similar expansions, and is empty for a plain `$NAME`.
     fn expand_variable(&mut self, name: &str, modifier: &str) -> String {
         let operator = modifier.strip_prefix(':').unwrap_or(modifier);
         let default = operator.strip_prefix(['-', '=']).map(|it| it.trim_matches(['"', '\'']));
-        // A default (`-`, `=`) or an error message (`?`) leaves a set variable's value unchanged. Other modifiers, such as
-        // `${NAME%suffix}`, transform it, which is not evaluated here. Positional parameters, such as `$1`, are unknown too.
+        // A default (`-`, `=`) or an error message (`?`) leaves a set variable's value unchanged.
+        // Other modifiers, such as `${NAME%suffix}`, transform it, which is not evaluated
+        // here. Positional parameters, such as `$1`, are unknown too.
         let keeps_value = modifier.is_empty() || default.is_some() || operator.starts_with('?');
         if self.exceeds_limits() || !keeps_value || name.starts_with(|c: char| c.is_ascii_digit()) {
             return UNKNOWN_VALUE.to_owned();

@@ -1,4 +1,5 @@
-//! Searches YAML and JSON documents for connectors and Kafka Connect workers, for `pgoutbox import`.
+//! Searches YAML and JSON documents for connectors and Kafka Connect workers, for `pgoutbox
+//! import`.
 //!
 //! Any node can be a connector, a container's environment, or a string that embeds another format,
 //! such as a script. An environment variable is represented as a `Scalar`, whose `path` is the
@@ -64,7 +65,8 @@ impl DocumentVisitor<'_> {
                 let mut others = items.iter().filter(|item| !is_assignment(item));
                 others.try_for_each(|item| self.visit(item, ParentFields::default()))
             }
-            // If the map is a known Kubernetes resource, the call in this match guard has already added it to `contents`.
+            // If the map is a known Kubernetes resource, the call in this match guard has already
+            // added it to `contents`.
             TreeContent::Map(_)
                 if resource::read_if_recognized(self.contents, tree, parent.name)? =>
             {
@@ -73,13 +75,16 @@ impl DocumentVisitor<'_> {
             TreeContent::Map(_) if tree.text_at(CONNECTOR_CLASS_OPTION).is_some() => {
                 self.add_connector(tree, parent.name)
             }
-            // The map has Debezium Server's properties. Once flattened, they are read like its environment variables.
+            // The map has Debezium Server's properties. Once flattened, they are read like its
+            // environment variables.
             TreeContent::Map(_) if tree.text_at("debezium.source.connector.class").is_some() => {
                 self.read_environment(tree.scalars(), image)
             }
-            // Any other map may be a container's environment, and may also have connectors further down.
+            // Any other map may be a container's environment, and may also have connectors further
+            // down.
             TreeContent::Map(entries) => {
-                // An entry counts as a variable if its name is in upper case, or is a property of Debezium Server.
+                // An entry counts as a variable if its name is in upper case, or is a property of
+                // Debezium Server.
                 let is_variable = |name: &str| {
                     name.starts_with("debezium.") || !name.contains(char::is_lowercase)
                 };
@@ -95,7 +100,8 @@ impl DocumentVisitor<'_> {
         }
     }
 
-    /// Adds the connector whose options are the map `tree`. `name` is its default name, as in `{name: …, config: {…}}`.
+    /// Adds the connector whose options are the map `tree`. `name` is its default name, as in
+    /// `{name: …, config: {…}}`.
     fn add_connector(&mut self, tree: &Tree, name: Option<&str>) -> Result<(), ConfigError> {
         let scalars = tree.scalars();
         let mut options = Options::of(scalars.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
@@ -126,8 +132,8 @@ impl DocumentVisitor<'_> {
     }
 }
 
-/// Whether a list item only sets a variable, and so need not be searched further. This is false for an item with a line break or a
-/// quote, which could also embed a script or JSON.
+/// Whether a list item only sets a variable, and so need not be searched further. This is false for
+/// an item with a line break or a quote, which could also embed a script or JSON.
 fn is_assignment(item: &Tree) -> bool {
     item.text().is_some_and(|text| !text.contains(['\n', '"']))
         && variable_from_list_item(item).is_some()
@@ -144,8 +150,8 @@ fn variable_from_map_entry((name, value): &(String, Tree)) -> Option<Scalar> {
     Some(Scalar { path: name.clone(), text, location: value.location })
 }
 
-/// Reads a variable from a list item: Compose's `NAME=value` or `NAME`, or Kubernetes' `{name: NAME, value: …}` or
-/// `{name: NAME, valueFrom: …}`.
+/// Reads a variable from a list item: Compose's `NAME=value` or `NAME`, or Kubernetes' `{name:
+/// NAME, value: …}` or `{name: NAME, valueFrom: …}`.
 fn variable_from_list_item(item: &Tree) -> Option<Scalar> {
     let (name, text) = match item.text() {
         Some(entry) => match entry.split_once('=') {

@@ -1,14 +1,14 @@
 //! Converts the Java producer's TLS settings to librdkafka properties, for `pgoutbox import`.
 //!
-//! librdkafka reads PEM files and PKCS#12 keystores. For any other store, such as JKS, the import tells the user to
-//! export it.
+//! librdkafka reads PEM files and PKCS#12 keystores. For any other store, such as JKS, the import
+//! tells the user to export it.
 
 use super::Producer;
 use crate::admin::import::reference::{secret_reference, translate_value};
 use crate::admin::import::yaml::Mapping;
 
-/// The properties whose values are never copied. Each entry has the Java name, the librdkafka name, and the environment
-/// variable that must supply the value.
+/// The properties whose values are never copied. Each entry has the Java name, the librdkafka name,
+/// and the environment variable that must supply the value.
 const SECRETS: [(&str, &str, &str); 5] = [
     ("ssl.truststore.certificates", "ssl.ca.pem", "KAFKA_CA_PEM"),
     ("ssl.keystore.certificate.chain", "ssl.certificate.pem", "KAFKA_CERTIFICATE_PEM"),
@@ -25,8 +25,8 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
     let truststore_type = store_type("truststore");
     let keystore_type = store_type("keystore");
 
-    // Sets the property `name` to a store's path. `conversion` is `None` if librdkafka can read the store. Otherwise it
-    // has the format and the path to which the user must export the store.
+    // Sets the property `name` to a store's path. `conversion` is `None` if librdkafka can read the
+    // store. Otherwise it has the format and the path to which the user must export the store.
     let mut set_path = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
             let fallback_variable =

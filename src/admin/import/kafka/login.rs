@@ -1,4 +1,5 @@
-//! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox import`.
+//! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox
+//! import`.
 
 use super::Producer;
 use crate::admin::import::connector::Setting;
@@ -15,8 +16,8 @@ const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 /// Amazon's class for IAM logins with the mechanism OAUTHBEARER.
 const IAM_HANDLER: &str = "IAMOAuthBearerLoginCallbackHandler";
 
-/// Adds the login to the sink's own settings, `kafka`, and to its librdkafka `properties`. Fails if pgoutbox does not
-/// support the SASL mechanism.
+/// Adds the login to the sink's own settings, `kafka`, and to its librdkafka `properties`. Fails if
+/// pgoutbox does not support the SASL mechanism.
 pub(super) fn add_sasl_settings(
     producer: Producer<'_>,
     kafka: &mut Mapping,
@@ -66,8 +67,8 @@ pub(super) fn add_sasl_settings(
     Ok(())
 }
 
-/// Returns the value of the option `name` in a JAAS configuration, which has the form `… required name="value" …;`.
-/// The value can also be in single quotes, or unquoted.
+/// Returns the value of the option `name` in a JAAS configuration, which has the form `… required
+/// name="value" …;`. The value can also be in single quotes, or unquoted.
 fn jaas_option<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = jaas;
     while let Some((before, after)) = rest.split_once('=') {
@@ -85,7 +86,8 @@ fn jaas_option<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
             _ => after.split_once([' ', '\n', ';']).unwrap_or((after, "")),
         };
         if before.split_whitespace().next_back() == Some(name) {
-            // A leading backslash suggests that the quotes themselves were escaped, so the value is unreliable.
+            // A leading backslash suggests that the quotes themselves were escaped, so the value is
+            // unreliable.
             return Some(value).filter(|value| !value.starts_with('\\'));
         }
         rest = tail;
@@ -93,8 +95,8 @@ fn jaas_option<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-/// Adds an OIDC login with the token endpoint `url`, from the JAAS options `clientId`, `clientSecret`, `scope` and
-/// `extension_NAME`.
+/// Adds an OIDC login with the token endpoint `url`, from the JAAS options `clientId`,
+/// `clientSecret`, `scope` and `extension_NAME`.
 fn add_oidc_client(properties: &mut Mapping, url: &Setting, jaas: &str) {
     properties.set("sasl.oauthbearer.method", "oidc");
     let url = translate_value(&url.value, "KAFKA_TOKEN_URL");

@@ -1,4 +1,5 @@
-//! Tests how `pgoutbox import` converts Avro converters, and which differences from Debezium fail `--strict`.
+//! Tests how `pgoutbox import` converts Avro converters, and which differences from Debezium fail
+//! `--strict`.
 //!
 //! The basic connector of `connector_json` sets no converter, snapshot mode or timestamp column.
 //! Its only transform is an EventRouter named `outbox`. A later option replaces an earlier one of
@@ -7,7 +8,8 @@
 use super::*;
 use crate::schema::{Framing, IdType};
 
-/// Imports the basic connector with these additional options, and loads the result with dummy environment variables.
+/// Imports the basic connector with these additional options, and loads the result with dummy
+/// environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     let imported = import_text(&connector_json(options), NO_FILE).unwrap();
     let config = Config::parse(&imported.yaml, NO_CONFIG_FILE, &|name| {
@@ -17,8 +19,9 @@ fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     (imported, config)
 }
 
-/// The framing is the way in which a record carries its schema ID. Apicurio 2 sends the schema's global ID, in headers by default
-/// and otherwise before the data. Apicurio 3 sends its content ID in Confluent's format.
+/// The framing is the way in which a record carries its schema ID. Apicurio 2 sends the schema's
+/// global ID, in headers by default and otherwise before the data. Apicurio 3 sends its content ID
+/// in Confluent's format.
 #[test]
 fn apicurio_framing_depends_on_the_api_version_and_header_option() {
     for (api, headers_enabled, expected) in [
@@ -36,7 +39,8 @@ fn apicurio_framing_depends_on_the_api_version_and_header_option() {
     }
 }
 
-/// Without headers, Apicurio's global schema ID becomes a part of the key's bytes, which determine the partition.
+/// Without headers, Apicurio's global schema ID becomes a part of the key's bytes, which determine
+/// the partition.
 #[test]
 fn a_global_schema_id_within_the_key_causes_a_warning() {
     for (headers_enabled, expected_warnings) in [("true", 0), ("false", 1)] {
@@ -86,7 +90,8 @@ fn only_an_import_without_differences_or_assumed_converters_passes_strict() {
     assert!(is_exact(&[&exact]));
     assert!(is_exact(&[&exact, &regex_router]));
 
-    // Debezium's column `type` is known to be text. Any other column may have a type that is encoded differently.
+    // Debezium's column `type` is known to be text. Any other column may have a type that is
+    // encoded differently.
     let is_exact_with_placement = |placement| {
         is_exact(&[&exact, &[("transforms.outbox.table.fields.additional.placement", placement)]])
     };
@@ -98,7 +103,8 @@ fn only_an_import_without_differences_or_assumed_converters_passes_strict() {
     assert!(!is_exact(&[without_key_converter]));
     assert!(!is_exact(&[without_timestamp_column]));
 
-    // A RegexRouter cannot be imported if it has a predicate, uses lookahead, or precedes the EventRouter.
+    // A RegexRouter cannot be imported if it has a predicate, uses lookahead, or precedes the
+    // EventRouter.
     for option in [
         ("transforms.r.predicate", "p"),
         ("transforms.r.regex", "(?=a)(.*)"),

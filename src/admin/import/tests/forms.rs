@@ -1,4 +1,5 @@
-//! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files with several or none.
+//! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files
+//! with several or none.
 //!
 //! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. It has
 //! nine options, of which the first is `connector.class`. It sets `plugin.name` to `pgoutput`, and
@@ -21,7 +22,8 @@ fn variable(name: &str) -> String {
     reference::variable_for(prefix, name)
 }
 
-/// Returns the value that the import reads from `text` for the option `name`, or an empty string if there is none.
+/// Returns the value that the import reads from `text` for the option `name`, or an empty string if
+/// there is none.
 fn parsed_option(text: &str, name: &str) -> String {
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
     let connector = request.connector().unwrap_or_else(|error| panic!("{error}\n{text}"));
@@ -69,8 +71,9 @@ fn every_file_format_gives_the_same_configuration() {
             "services:\n  init:\n    command:\n      - -c\n      - |\n{}",
             indented(&script, 8)
         ),
-        // The options come from a YAML merge key, and the map's own `plugin.name` must override the merged one.
-        // The anchor `x` has `name: shop` in place of the class, so that it is not a connector itself, and a wrong `plugin.name`.
+        // The options come from a YAML merge key, and the map's own `plugin.name` must override
+        // the merged one. The anchor `x` has `name: shop` in place of the class, so that
+        // it is not a connector itself, and a wrong `plugin.name`.
         format!(
             "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
             base_options_as_yaml(2)
@@ -140,7 +143,8 @@ fn debezium_server_environment_overrides_its_properties() {
          - {{name: DEBEZIUM_SOURCE_DATABASE_USER, valueFrom: {{secretKeyRef: {{}}}}}}"
     );
     assert_eq!(parsed_option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
-    // Debezium Server runs with the Quarkus profile `prod`, so that entry overrides the plain one, and the `%dev` entry is ignored.
+    // Debezium Server runs with the Quarkus profile `prod`, so that entry overrides the plain one,
+    // and the `%dev` entry is ignored.
     assert_eq!(parsed_option(&text, "topic.prefix"), "p");
     assert_eq!(parsed_option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
 }
@@ -179,8 +183,9 @@ fn one_of_several_connectors_must_be_chosen() {
     assert_contains(&chosen("2").unwrap().yaml, "slot: a\n");
     assert_contains(&chosen("c").unwrap_err().to_string(), "no connector `c`");
 
-    // The JSON list around `b` is never closed, which leaves `a` as the only outbox connector. The error is on the last line,
-    // 23, because the sink takes 1 line, and `a` and `b` take 11 each: the nine base options, and their own two.
+    // The JSON list around `b` is never closed, which leaves `a` as the only outbox connector. The
+    // error is on the last line, 23, because the sink takes 1 line, and `a` and `b` take 11
+    // each: the nine base options, and their own two.
     let imported =
         import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), NO_FILE).unwrap();
     assert_contains(&imported.summary.to_string(), "`a` was imported");

@@ -1,7 +1,8 @@
-//! Tests how `pgoutbox import` converts the options for tables, ordering, column masks and connections.
+//! Tests how `pgoutbox import` converts the options for tables, ordering, column masks and
+//! connections.
 //!
-//! Each test adds options to a basic connector with the table `shop.events` and the topic prefix `shop`. The words `hush`
-//! and `hunter2` stand for secrets, which must not appear in any output.
+//! Each test adds options to a basic connector with the table `shop.events` and the topic prefix
+//! `shop`. The words `hush` and `hunter2` stand for secrets, which must not appear in any output.
 //!
 //! That connector logs in to the database `shop` as `relay`, and its EventRouter is the transform
 //! `outbox`.
@@ -11,7 +12,8 @@ use super::*;
 const TABLE_LIST: &str = "table.include.list";
 const EVENT_ROUTER_PREFIX: &str = "transforms.outbox.";
 
-/// Imports the connector, checks that the generated YAML loads, and returns it followed by the summary.
+/// Imports the connector, checks that the generated YAML loads, and returns it followed by the
+/// summary.
 fn import_output(extra_options: &[(&str, &str)]) -> String {
     let file_path = None;
     let Imported { yaml, summary } =
@@ -34,7 +36,8 @@ fn outbox_tables(extra_options: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn table_regexes_become_names_with_wildcards() {
-    // Each case is a value of Debezium's `table.include.list`, and the expected table patterns, separated by spaces.
+    // Each case is a value of Debezium's `table.include.list`, and the expected table patterns,
+    // separated by spaces.
     for (list, names) in [
         (r"^public\.outbox$, public.outbox", "public.outbox"),
         (r"tenant_.*\.outbox", "tenant_*.outbox"),
@@ -43,7 +46,8 @@ fn table_regexes_become_names_with_wildcards() {
         ("a.x|b.y(_z)?", "a.x b.y b.y_z"),
         ("public.OutboxEvent", "public.\"OutboxEvent\""),
         ("public.[oO]utbox", "public.outbox"),
-        // A name with a capital letter needs quotes, and `*` is no wildcard within quotes. So the import replaces the `T` with `*`.
+        // A name with a capital letter needs quotes, and `*` is no wildcard within quotes. So the
+        // import replaces the `T` with `*`.
         (r"Tenant_.*\.outbox", "*enant_*.outbox"),
         // Without a literal dot, the wildcard spans the boundary between schema and table.
         ("loans.outbox,fees.*", "loans.outbox fees*.*"),
@@ -60,14 +64,16 @@ fn only_heartbeat_and_signal_tables_are_omitted() {
     let query = "UPDATE a.outbox_heartbeat SET at = now(); DELETE FROM a.outbox";
     let extra_options =
         [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
-    // The heartbeat query also mentions `a.outbox`, and `signal.x` has a misleading schema name. Both must be kept.
+    // The heartbeat query also mentions `a.outbox`, and `signal.x` has a misleading schema name.
+    // Both must be kept.
     assert_eq!(outbox_tables(&extra_options), ["a.outbox", "signal.x"]);
     assert_contains(&import_output(&extra_options), "`a.outbox_heartbeat` holds only");
 }
 
 #[test]
 fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
-    // The EventRouter applies only to the tables whose Debezium topic, `shop.<schema>.<table>`, matches `pattern`.
+    // The EventRouter applies only to the tables whose Debezium topic, `shop.<schema>.<table>`,
+    // matches `pattern`.
     let list_and_predicate = |list, pattern| {
         [
             (TABLE_LIST, list),
@@ -77,7 +83,8 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
     };
     assert_eq!(outbox_tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
     assert_eq!(outbox_tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
-    // The import fails if it cannot work out which of the listed tables the pattern selects, or if the pattern selects none.
+    // The import fails if it cannot work out which of the listed tables the pattern selects, or if
+    // the pattern selects none.
     assert_contains(
         &import_error(&connector_json(&list_and_predicate(r"a\..*", ".*outbox.*"))),
         "may select only some tables",
@@ -91,7 +98,8 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
 #[test]
 fn a_field_value_predicate_on_the_event_router_fails_the_import() {
     for class in ["io.debezium.transforms.predicates.FieldValueMatches", "FieldValueMatches"] {
-        // The pattern also matches the table's topic, so the import would succeed if it took this for a topic predicate.
+        // The pattern also matches the table's topic, so the import would succeed if it took this
+        // for a topic predicate.
         let mut options = vec![
             ("transforms.outbox.predicate", "p"),
             ("predicates.p.type", class),
@@ -136,8 +144,9 @@ fn the_last_of_two_values_wins() {
 
 #[test]
 fn events_with_one_message_key_keep_their_order() {
-    // The default ordering key is the aggregate ID together with the column that selects the topic (`route.by.field`). The import must
-    // order by the aggregate ID alone if several values of that column share a topic, or if the column varies within an aggregate.
+    // The default ordering key is the aggregate ID together with the column that selects the topic
+    // (`route.by.field`). The import must order by the aggregate ID alone if several values of
+    // that column share a topic, or if the column varies within an aggregate.
     for (option, value, orders_by_aggregate_id) in [
         ("route.topic.replacement", "all", true),
         ("route.topic.regex", "(?<routedByValue>[a-z]+)_.*", true),
@@ -182,9 +191,11 @@ fn options_are_carried_over_or_reported() {
             "/shop?sslcert=/a%20b&sslkey=k&sslpassword=${env:PGSSLPASSWORD}\n",
         ),
         (&[("driver.ssl", "true")], "/shop?sslmode=verify-full\n"),
-        // The regex group `$1` becomes a column's placeholder, of which only the opening `${` is checked.
+        // The regex group `$1` becomes a column's placeholder, of which only the opening `${` is
+        // checked.
         (&[("transforms.outbox.route.topic.replacement", "${S:-a}.$1")], "topic: ${env:S:-a}.${"),
-        // The variable defaults to pgoutput, so the relay can take over the connector's slot, whose default name is `debezium`.
+        // The variable defaults to pgoutput, so the relay can take over the connector's slot,
+        // whose default name is `debezium`.
         (&[("plugin.name", "${PLUGIN:-pgoutput}")], "slot: debezium\n"),
         (&[("producer.override.partitioner.class", "a.B")], "- Keys move to other partitions"),
         (
@@ -209,7 +220,8 @@ fn options_are_carried_over_or_reported() {
         assert_contains(&output, part);
         assert!(!output.contains("hush"), "{output}");
     }
-    // The import must know the converter, so it cannot leave that option to an environment variable.
+    // The import must know the converter, so it cannot leave that option to an environment
+    // variable.
     assert_contains(
         &import_error(&connector_json(&[("value.converter", "${C}")])),
         "--set value.converter=VALUE",
@@ -232,7 +244,8 @@ fn a_connector_that_cannot_be_imported_whole_is_refused() {
     let router = "io.debezium.transforms.outbox.EventRouter";
     let two_routers = [("transforms", "outbox,second"), ("transforms.second.type", router)];
     assert_contains(&import_error(&connector_json(&two_routers)), "several EventRouters");
-    // The predicate excludes one of the tables that the list matches, which a table pattern cannot express.
+    // The predicate excludes one of the tables that the list matches, which a table pattern cannot
+    // express.
     let negated = [
         ("table.include.list", "shop.events.*"),
         ("transforms.outbox.predicate", "old"),

@@ -1,17 +1,20 @@
-//! Tests which settings an imported connector inherits from its Kafka Connect worker and from command-line flags.
+//! Tests which settings an imported connector inherits from its Kafka Connect worker and from
+//! command-line flags.
 
 use super::*;
 
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-/// Builds a request to import the connector in `text`. `worker` is the text of the `--worker` file, or empty for none.
+/// Builds a request to import the connector in `text`. `worker` is the text of the `--worker` file,
+/// or empty for none.
 fn request<'a>(text: &'a str, worker: &'a str) -> ImportRequest<'a> {
     let worker = if worker.is_empty() { None } else { Some(Input { text: worker, file: None }) };
     ImportRequest { input: Input { text, file: None }, worker, ..ImportRequest::default() }
 }
 
-/// Returns the effective key converter and value converter, each followed by its `schemas.enable`. Unset options are empty.
+/// Returns the effective key converter and value converter, each followed by its `schemas.enable`.
+/// Unset options are empty.
 fn converters(request: &ImportRequest<'_>) -> [String; 4] {
     let connector = request.connector().unwrap();
     [
@@ -29,8 +32,9 @@ fn converter_options_come_from_where_the_class_is_set() {
         "key.converter={JSON_CONVERTER}\nkey.converter.schemas.enable=true\n\
          value.converter={STRING_CONVERTER}\nvalue.converter.schemas.enable=false"
     );
-    // A converter's options come from the same place as its class. The key's class is the worker's, so the connector's option for it is
-    // ignored. The value's class is the connector's `Json`, an alias of `JSON_CONVERTER`, so the worker's option for it is ignored.
+    // A converter's options come from the same place as its class. The key's class is the worker's,
+    // so the connector's option for it is ignored. The value's class is the connector's `Json`,
+    // an alias of `JSON_CONVERTER`, so the worker's option for it is ignored.
     let text =
         connector_json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
     let mut request = request(&text, &worker);
@@ -38,8 +42,8 @@ fn converter_options_come_from_where_the_class_is_set() {
     let summary = request.connector().unwrap().summary().to_string();
     assert_contains(&summary, "`key.converter.schemas.enable` is ignored");
 
-    // These are `--key-converter`, `--value-converter` and `--header-converter`, which override the worker but not the connector.
-    // The flag value `json` implies `schemas.enable=false`.
+    // These are `--key-converter`, `--value-converter` and `--header-converter`, which override the
+    // worker but not the connector. The flag value `json` implies `schemas.enable=false`.
     request.converters = ["json", "string", "simple"].map(|name| ConverterChoice::parse(name).ok());
     assert_eq!(converters(&request), [JSON_CONVERTER, "false", JSON_CONVERTER, ""]);
 
@@ -59,7 +63,8 @@ fn each_container_image_has_its_own_variables_and_defaults() {
         )
     };
     let inherited_from = |worker: &str| converters(&request(&connector_json(&[]), worker));
-    // Debezium's image reads the classes without the prefix `CONNECT_`, and their options with it. It defaults to JSON.
+    // Debezium's image reads the classes without the prefix `CONNECT_`, and their options with it.
+    // It defaults to JSON.
     assert_eq!(
         inherited_from(&compose("quay.io/debezium/connect:3.0")),
         [JSON_CONVERTER, "false", STRING_CONVERTER, ""]
@@ -78,8 +83,9 @@ fn each_container_image_has_its_own_variables_and_defaults() {
 
 #[test]
 fn producer_settings_are_inherited_without_secrets() {
-    // `key.converter` is there only so that the text is recognized as a worker's. The SASL password and the private key both contain
-    // `hush`. The password also looks like a `username` option, to mislead the JAAS parser.
+    // `key.converter` is there only so that the text is recognized as a worker's. The SASL password
+    // and the private key both contain `hush`. The password also looks like a `username`
+    // option, to mislead the JAAS parser.
     let worker = "key.converter=a\nbootstrap.servers=SASL_SSL://k:1, l:2\nsasl.mechanism=GSSAPI\n\
         producer.security.protocol=SASL_SSL\nproducer.sasl.mechanism=PLAIN\nproducer.linger.ms=1\n\
         producer.sasl.jaas.config=x required password = 'a username=hush' username=relay;\n\
@@ -90,7 +96,8 @@ fn producer_settings_are_inherited_without_secrets() {
     assert!(!format!("{imported:?}").contains("hush"));
     assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
 
-    // `dummy_env` gives those variables arbitrary values. The connector's `linger.ms` of 7 must override the worker's 1.
+    // `dummy_env` gives those variables arbitrary values. The connector's `linger.ms` of 7 must
+    // override the worker's 1.
     let config_path = None;
     let config = Config::parse(&imported.yaml, config_path, &dummy_env).unwrap();
     let (_name, sink) = &config.sinks[0];

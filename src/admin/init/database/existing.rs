@@ -35,25 +35,28 @@ pub(super) struct ExistingRows {
     pub(super) should_backfill: bool,
     /// Whether any table has rows that a backfill would send, or could not be counted.
     pub(super) has_rows: bool,
-    /// Each table with the SQL condition for the rows to backfill, or `None` if its status column alone decides.
+    /// Each table with the SQL condition for the rows to backfill, or `None` if its status column
+    /// alone decides.
     tables: Vec<(Arc<Table>, Option<String>)>,
-    /// The highest order value and creation time among the skipped rows, by table OID. An update gives a row a new `xmin`, which
-    /// `cutoff` does not cover, so without these bounds a skipped row could look new.
+    /// The highest order value and creation time among the skipped rows, by table OID. An update
+    /// gives a row a new `xmin`, which `cutoff` does not cover, so without these bounds a
+    /// skipped row could look new.
     baselines: HashMap<u32, Baseline>,
-    /// The rows whose status is neither the `unsent` nor the `sent` value, by table OID. They are recorded, so that retention
-    /// does not delete one that is later reset to `unsent`.
+    /// The rows whose status is neither the `unsent` nor the `sent` value, by table OID. They are
+    /// recorded, so that retention does not delete one that is later reset to `unsent`.
     leftovers: HashMap<u32, Leftovers>,
 }
 
 impl ExistingRows {
-    /// Creates the value for a relay that adopts an existing slot. No rows are backfilled or declared processed, because
-    /// the slot's position determines which are sent.
+    /// Creates the value for a relay that adopts an existing slot. No rows are backfilled or
+    /// declared processed, because the slot's position determines which are sent.
     pub(super) fn for_adopted_slot(catalog: Catalog) -> Self {
         Self {
             tables: catalog
                 .tables
                 .into_values()
-                // With a condition, the rows up to `cutoff` count as skipped. The default cutoff covers no rows.
+                // With a condition, the rows up to `cutoff` count as skipped. The default cutoff
+                // covers no rows.
                 .map(|table| (table, Some("true".to_owned())))
                 .collect(),
             ..Self::default()
@@ -65,11 +68,13 @@ impl ExistingRows {
         self.tables.iter().all(|(table, condition)| table.oid != oid || condition.is_none())
     }
 
-    /// Adds an entry to `state` for each table that has none, which records whether its existing rows are backfilled or skipped.
-    /// If the relay already exists, even a table with skipped rows is pinned, because the relay may miss the rows after the cutoff.
+    /// Adds an entry to `state` for each table that has none, which records whether its existing
+    /// rows are backfilled or skipped. If the relay already exists, even a table with skipped
+    /// rows is pinned, because the relay may miss the rows after the cutoff.
     pub(super) fn add_to_state(&self, state: &mut State, relay_exists: bool) {
         for (table, condition) in &self.tables {
-            // A `Backfill` starts only if it can preserve the order of events, whereas a `Requested` one always starts.
+            // A `Backfill` starts only if it can preserve the order of events, whereas a
+            // `Requested` one always starts.
             let new_table_pin = Pin::new(Repair::Backfill, "it is new to the relay");
             let entry = match condition {
                 // The status column decides, so the snapshot declares no row processed.
@@ -80,7 +85,8 @@ impl ExistingRows {
                     let progress = Progress { baseline, ..self.cutoff.clone() };
                     TableEntry::new(table, progress, relay_exists.then_some(new_table_pin))
                 }
-                // The existing rows that match the condition are backfilled. It does not restrict later rows.
+                // The existing rows that match the condition are backfilled. It does not restrict
+                // later rows.
                 Some(condition) => {
                     let selections =
                         vec![Selection::new(table, condition.clone(), Some(self.cutoff.clone()))];
@@ -107,7 +113,8 @@ impl Init<'_> {
         self.decide_existing_rows_with(self.options.backfill).await
     }
 
-    /// Decides on the existing rows of all configured tables, with `backfill` in place of `--existing`.
+    /// Decides on the existing rows of all configured tables, with `backfill` in place of
+    /// `--existing`.
     pub(super) async fn decide_existing_rows_with(
         &mut self,
         backfill: Option<bool>,
@@ -116,8 +123,9 @@ impl Init<'_> {
         self.decide_existing_rows_of(catalog.tables.into_values().collect(), backfill).await
     }
 
-    /// Counts the existing rows of `tables`, which also validates `--existing-where`, and decides whether to backfill them.
-    /// It may build an index or reset status values, but does not write the stored state.
+    /// Counts the existing rows of `tables`, which also validates `--existing-where`, and decides
+    /// whether to backfill them. It may build an index or reset status values, but does not
+    /// write the stored state.
     pub(super) async fn decide_existing_rows_of(
         &mut self,
         tables: Vec<Arc<Table>>,
@@ -135,7 +143,8 @@ impl Init<'_> {
             cutoff: Progress::now(session).await?,
             ..ExistingRows::default()
         };
-        // Each table that may have rows, with their count. That is `None` if the table is unreadable or counting timed out.
+        // Each table that may have rows, with their count. That is `None` if the table is
+        // unreadable or counting timed out.
         let mut row_counts = Vec::new();
         for table in tables {
             if source.mode == SourceMode::Table && self.defers_to_status_column(&table, backfill)? {
@@ -177,10 +186,11 @@ impl Init<'_> {
             }
         }
 
-        // Measure the bounds of the skipped rows. If a transaction was open at the cutoff, or a table could not be counted,
-        // the relay does that later.
+        // Measure the bounds of the skipped rows. If a transaction was open at the cutoff, or a
+        // table could not be counted, the relay does that later.
         let cutoff = &existing.cutoff;
-        // `horizon` is the oldest transaction that was running, or the snapshot's `xmax` if there was none.
+        // `horizon` is the oldest transaction that was running, or the snapshot's `xmax` if there
+        // was none.
         let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
         if !existing.should_backfill && !had_open_transactions {
             for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
@@ -195,25 +205,29 @@ impl Init<'_> {
         Ok(existing)
     }
 
-    /// Whether the status column alone decides which rows of a polled table are sent, so that no unmarked row is skipped.
-    /// Only explicit options exclude rows. This warns if those options cannot take effect.
+    /// Whether the status column alone decides which rows of a polled table are sent, so that no
+    /// unmarked row is skipped. Only explicit options exclude rows. This warns if those options
+    /// cannot take effect.
     fn defers_to_status_column(
         &mut self,
         table: &Table,
         backfill: Option<bool>,
     ) -> Result<bool, Failure> {
         let options_exclude_rows = backfill == Some(false) || self.options.existing_where.is_some();
-        // A caller overrides `--existing` only to send all rows, for example those of a shard that has lost its state.
+        // A caller overrides `--existing` only to send all rows, for example those of a shard that
+        // has lost its state.
         let caller_overrides_options = backfill != self.options.backfill;
         let why = match table.polling_status_column() {
             // The table is polled by transaction ID, without a status column.
             Ok(None) => return Ok(false),
             // No rows are to be skipped.
             _ if !options_exclude_rows || caller_overrides_options => return Ok(true),
-            // `--existing skip`, or `--existing send` with a condition, takes precedence over the status column.
+            // `--existing skip`, or `--existing send` with a condition, takes precedence over the
+            // status column.
             Ok(Some(_)) if backfill.is_some() => return Ok(false),
             Ok(Some(_)) => "`--existing-where` needs `--existing send`",
-            // The table cannot be polled. The operator may yet add a status column, whose unmarked rows must then not be skipped.
+            // The table cannot be polled. The operator may yet add a status column, whose unmarked
+            // rows must then not be skipped.
             Err(_) => "it cannot be polled yet",
         };
         self.report(
@@ -240,7 +254,8 @@ impl Init<'_> {
             && backfill.or(self.backfill_choice.get()) != Some(false);
         if may_ask && self.observer.confirm_reset(&rows)? {
             other.reset(session).await?;
-            // The reset rows are sent only if the existing rows are backfilled, so this answer decides that question too.
+            // The reset rows are sent only if the existing rows are backfilled, so this answer
+            // decides that question too.
             self.backfill_choice.set(Some(true));
             return self
                 .report("changed", &format!("table {}: these rows are unsent again", table.name));
@@ -252,8 +267,9 @@ impl Init<'_> {
         )
     }
 
-    /// Returns whether to backfill the counted rows, and remembers that for the other shards. Without an earlier choice, it
-    /// asks the operator, or skips the rows if the command is unattended.
+    /// Returns whether to backfill the counted rows, and remembers that for the other shards.
+    /// Without an earlier choice, it asks the operator, or skips the rows if the command is
+    /// unattended.
     fn choose_backfill(
         &mut self,
         row_counts: &[(Arc<Table>, Option<u64>)],
@@ -279,8 +295,8 @@ impl Init<'_> {
         Ok(should_backfill)
     }
 
-    /// Reports the rows that the stored choice skips. A relay that starts at a new slot also skips those that were
-    /// committed while the slot was created.
+    /// Reports the rows that the stored choice skips. A relay that starts at a new slot also skips
+    /// those that were committed while the slot was created.
     pub(super) async fn report_skipped(
         &mut self,
         existing: &ExistingRows,
@@ -306,7 +322,8 @@ impl Init<'_> {
         let mut will_mark_rows = source.mode == SourceMode::Wal
             && source.table_configs().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
-            // Unless the relay starts at a new slot, the rows after the cutoff are still sent, and are not counted.
+            // Unless the relay starts at a new slot, the rows after the cutoff are still sent, and
+            // are not counted.
             let condition = match has_new_slot && !existing.should_backfill {
                 true => skipped_condition.clone(),
                 false => format!(
@@ -320,7 +337,8 @@ impl Init<'_> {
                 will_mark_rows = true;
             }
             let skipped = SkippedRows::existing(table, &condition);
-            // For a table that is polled by its status column, the notice must suggest `resend` instead of `recover`.
+            // For a table that is polled by its status column, the notice must suggest `resend`
+            // instead of `recover`.
             rows.push(if is_polled_by_status {
                 skipped.polled_by_status_column()
             } else {

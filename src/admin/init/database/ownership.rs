@@ -1,7 +1,8 @@
-//! Decides who owns the stored state when `init` finds that a trial and a regular relay have the same name.
+//! Decides who owns the stored state when `init` finds that a trial and a regular relay have the
+//! same name.
 //!
-//! A *printing trial* writes events to standard output instead of a broker. It advances the stored position without
-//! delivering anything.
+//! A *printing trial* writes events to standard output instead of a broker. It advances the stored
+//! position without delivering anything.
 
 use super::Init;
 use crate::postgres::preflight::Context;
@@ -9,9 +10,10 @@ use crate::postgres::store::deployment::{self, TrialPosition};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
-    /// Fails if this process is a printing trial and the state belongs to another relay. Conversely, a relay that delivers
-    /// to a broker takes over the state of a printing trial. The rows that the trial has printed or skipped are then treated
-    /// like the existing rows of a new relay: the operator chooses whether they are backfilled.
+    /// Fails if this process is a printing trial and the state belongs to another relay.
+    /// Conversely, a relay that delivers to a broker takes over the state of a printing trial.
+    /// The rows that the trial has printed or skipped are then treated like the existing rows
+    /// of a new relay: the operator chooses whether they are backfilled.
     pub(super) async fn resolve_trial_ownership(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         // Without stored state under this relay's name, there is nothing to decide.
@@ -36,7 +38,8 @@ impl Init<'_> {
         if should_backfill {
             // The later steps of `init` use this choice instead of asking again.
             self.backfill_choice.set(Some(true));
-            // `Forget` removes the trial's tables from the state, so that `init` registers them again and backfills their rows.
+            // `Forget` removes the trial's tables from the state, so that `init` registers them
+            // again and backfills their rows.
             return deployment::claim_from_printing_trial(session, config, TrialPosition::Forget)
                 .await;
         }

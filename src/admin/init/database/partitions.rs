@@ -1,5 +1,5 @@
-//! Implements the step of `init` for outbox tables with daily partitions. It creates the upcoming partitions, and the SQL
-//! functions through which the relay later creates and drops partitions.
+//! Implements the step of `init` for outbox tables with daily partitions. It creates the upcoming
+//! partitions, and the SQL functions through which the relay later creates and drops partitions.
 
 use super::Init;
 use crate::postgres::jobs::retention::MissingPartitions;
@@ -25,14 +25,16 @@ pub(super) fn check_name_length(table: &TableName) -> Result<(), Failure> {
 }
 
 impl Init<'_> {
-    /// Sets up each table that already has daily partitions, and with `--partitioned`, each partitioned table.
+    /// Sets up each table that already has daily partitions, and with `--partitioned`, each
+    /// partitioned table.
     pub(super) async fn ensure_daily_partitions(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let settings = self.context.settings;
         let session = self.context.session;
         for table_config in publication::configured_tables(session, &config.source).await? {
             let table = TableName::from(&table_config);
-            // `find` returns `None` if the table lacks the functions, and otherwise a count of missing partitions that is not needed here.
+            // `find` returns `None` if the table lacks the functions, and otherwise a count of
+            // missing partitions that is not needed here.
             let has_maintenance_functions =
                 MissingPartitions::find(session, &table).await?.is_some();
             if !has_maintenance_functions {
@@ -47,7 +49,8 @@ impl Init<'_> {
                 let needs_daily_partitions =
                     is_daily || (self.options.partitioned && is_partitioned);
                 if !needs_daily_partitions {
-                    // Warn if the table has only a default partition, because the relay will not create any others.
+                    // Warn if the table has only a default partition, because the relay will not
+                    // create any others.
                     if let Some(finding) = partitioning.warning(&table) {
                         self.warn(&finding)?;
                     }

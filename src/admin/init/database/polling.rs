@@ -1,5 +1,6 @@
-//! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
-//! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
+//! Implements the steps of `init` for a polling relay: indexes, the privilege to update status
+//! columns, wakeup triggers and the stored state. A relay in WAL mode uses the steps for indexes
+//! and status columns too.
 
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
@@ -24,7 +25,8 @@ impl Init<'_> {
                 Ok(status_column) => {
                     self.ensure_index_and_update_grant(table, status_column).await?;
                 }
-                // A table that cannot be polled is an error if it is configured by name, and a warning if a pattern matches it.
+                // A table that cannot be polled is an error if it is configured by name, and a
+                // warning if a pattern matches it.
                 Err(failure) if table.is_named => return Err(failure),
                 Err(failure) => self.report(
                     "warning",
@@ -44,7 +46,8 @@ impl Init<'_> {
         }
         let is_new = StoredState::read(session, name).await?.is_none();
         if is_new {
-            // A `reshard` may have removed the state since `init` began, and the replaced relay must not come back.
+            // A `reshard` may have removed the state since `init` began, and the replaced relay
+            // must not come back.
             shards::verify_count(session, &config.source).await?;
             let existing = self.decide_existing_rows().await?;
             // The new relay starts by reading its tables, rather than at a position of a slot.
@@ -59,7 +62,8 @@ impl Init<'_> {
         )
     }
 
-    /// Creates the index and grants the privilege that a relay in WAL mode needs for each table with a status column.
+    /// Creates the index and grants the privilege that a relay in WAL mode needs for each table
+    /// with a status column.
     pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
         let catalog = self.context.catalog().await?;
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
@@ -68,7 +72,8 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Creates the index by which the relay finds rows, and grants it the privilege to update the status column, if any.
+    /// Creates the index by which the relay finds rows, and grants it the privilege to update the
+    /// status column, if any.
     async fn ensure_index_and_update_grant(
         &mut self,
         table: &Table,
@@ -86,8 +91,9 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Gives each table a trigger that notifies the relay `name` of new rows. Warns if that can break two-phase commits,
-    /// because PostgreSQL cannot prepare a transaction that has run `NOTIFY`.
+    /// Gives each table a trigger that notifies the relay `name` of new rows. Warns if that can
+    /// break two-phase commits, because PostgreSQL cannot prepare a transaction that has run
+    /// `NOTIFY`.
     async fn ensure_wakeup_triggers(&mut self, name: &str) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
@@ -113,7 +119,8 @@ impl Init<'_> {
         }
     }
 
-    /// Builds the `wanted` index, unless it is `None` or the table already has an index on its column.
+    /// Builds the `wanted` index, unless it is `None` or the table already has an index on its
+    /// column.
     pub(super) async fn ensure_index(
         &mut self,
         table: &Table,
@@ -126,7 +133,8 @@ impl Init<'_> {
         let builder =
             IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout).await?;
         builder.build(table, &index).await?;
-        // Record that a trial has created the index, so that `pgoutbox drop` removes it with the trial.
+        // Record that a trial has created the index, so that `pgoutbox drop` removes it with the
+        // trial.
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }

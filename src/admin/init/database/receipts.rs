@@ -1,4 +1,5 @@
-//! Implements the steps of `init` for receipts: it creates their tables, and sets the receipt horizon of a new relay.
+//! Implements the steps of `init` for receipts: it creates their tables, and sets the receipt
+//! horizon of a new relay.
 
 use super::Init;
 use super::state::is_permission_denied;
@@ -12,8 +13,8 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
-    /// Sets up the receipt tables. Missing privileges are only reported, so that a deployment that runs `init` as the relay's
-    /// role continues without receipts.
+    /// Sets up the receipt tables. Missing privileges are only reported, so that a deployment that
+    /// runs `init` as the relay's role continues without receipts.
     pub(super) async fn ensure_receipt_tables(&mut self) -> Result<(), Failure> {
         match self.enable_receipts().await {
             Err(failure) if is_permission_denied(&failure) => self.report(
@@ -24,15 +25,17 @@ impl Init<'_> {
         }
     }
 
-    /// Creates the receipt tables and grants the relay access. By default, they are not created if a publication would include
-    /// them, because its subscribers would stop at tables that they lack.
+    /// Creates the receipt tables and grants the relay access. By default, they are not created if
+    /// a publication would include them, because its subscribers would stop at tables that they
+    /// lack.
     async fn enable_receipts(&mut self) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
         let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
-        // `Denied` means that the tables exist, but the role lacks privileges. Even with receipts turned off, a relay's retention must
-        // read the receipts of other relays. So every relay needs access, unless it has no `slot` setting and thus no retention.
+        // `Denied` means that the tables exist, but the role lacks privileges. Even with receipts
+        // turned off, a relay's retention must read the receipts of other relays. So every
+        // relay needs access, unless it has no `slot` setting and thus no retention.
         let needs_access = access == ReceiptAccess::Denied && source.slot.is_some();
         let are_receipts_configured = schema::is_wanted(source);
         if !are_receipts_configured && !needs_access {
@@ -63,8 +66,9 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Sets the receipt horizon in `state`, so that the audit expects receipts for the rows that are committed from now on.
-    /// If the relay then starts with receipts turned off, its first session removes the horizon again.
+    /// Sets the receipt horizon in `state`, so that the audit expects receipts for the rows that
+    /// are committed from now on. If the relay then starts with receipts turned off, its first
+    /// session removes the horizon again.
     pub(super) async fn reset_receipt_horizon(
         &self,
         state: &mut State,
@@ -73,11 +77,13 @@ impl Init<'_> {
         let source = &self.context.config.source;
         let session = self.context.session;
         state.expect_no_receipts();
-        // A relay that filters by replication origin gets no horizon. It never sees some rows, which the audit would report as missed.
+        // A relay that filters by replication origin gets no horizon. It never sees some rows,
+        // which the audit would report as missed.
         if source.origin == Origin::Any
             && schema::is_enabled(session, source, Some(&self.context.settings.user)).await?
         {
-            // The timeline serves to detect a failover, and is left for the relay's session to record.
+            // The timeline serves to detect a failover, and is left for the relay's session to
+            // record.
             let timeline = None;
             state.expect_receipts(current_receipt_horizon(session).await?, timeline, catalog);
         }

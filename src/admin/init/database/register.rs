@@ -1,4 +1,5 @@
-//! Implements the steps of `init` that create a relay's stored state and its slot, and that register tables added later.
+//! Implements the steps of `init` that create a relay's stored state and its slot, and that
+//! register tables added later.
 //!
 //! Throughout, `name` is the slot's name, which also identifies the stored state.
 
@@ -29,11 +30,12 @@ pub(super) enum StartingPoint {
     Tables,
     /// The relay streams from a slot that `init` has created at this position.
     NewSlot(Lsn),
-    /// The relay streams from a slot that existed already, from its confirmed `position`. The slot's backlog is unknown, so no
-    /// row counts as processed until that has been streamed.
+    /// The relay streams from a slot that existed already, from its confirmed `position`. The
+    /// slot's backlog is unknown, so no row counts as processed until that has been streamed.
     ExistingSlot {
         position: Lsn,
-        /// Whether an earlier `init` created the slot. Otherwise it is another client's, which the relay *adopts*.
+        /// Whether an earlier `init` created the slot. Otherwise it is another client's, which the
+        /// relay *adopts*.
         is_own: bool,
     },
 }
@@ -41,8 +43,8 @@ pub(super) enum StartingPoint {
 impl Init<'_> {
     /// Adds newly configured tables to the state of an existing relay, and applies `--prune`.
     ///
-    /// This runs before the tables are added to the publication. Their new rows therefore count as unprocessed, even if a
-    /// relay that still has the old configuration skips them.
+    /// This runs before the tables are added to the publication. Their new rows therefore count as
+    /// unprocessed, even if a relay that still has the old configuration skips them.
     pub(super) async fn register_added_tables(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -50,7 +52,8 @@ impl Init<'_> {
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
         }
-        // A trial that only prints must not use another relay's state, but a real relay takes over the state of such a trial.
+        // A trial that only prints must not use another relay's state, but a real relay takes over
+        // the state of such a trial.
         self.resolve_trial_ownership().await?;
         // State that was restored from a dump is not trusted, and is left for `recover`.
         let Some(RelayView { stored, catalog, .. }) =
@@ -61,7 +64,8 @@ impl Init<'_> {
 
         // `effective_state` has the current format, whichever release wrote the state.
         let known_state = stored.effective_state(&catalog, Some(source));
-        // A new table that matches a registered pattern needs no choice, because all of its rows are sent.
+        // A new table that matches a registered pattern needs no choice, because all of its rows
+        // are sent.
         let added = catalog.tables.values().filter(|table| {
             known_state.entry(table.oid).is_none() && !known_state.registry.matches(&table.name)
         });
@@ -74,8 +78,9 @@ impl Init<'_> {
             self.report("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
         }
 
-        // Even without added tables, the state must record newly configured names and patterns. That is not possible if a release
-        // with an older format ran last, in which case `current_state` is `None`.
+        // Even without added tables, the state must record newly configured names and patterns.
+        // That is not possible if a release with an older format ran last, in which case
+        // `current_state` is `None`.
         let mut with_configured_names = known_state.clone();
         with_configured_names.remember_configured_tables(source);
         let has_names_to_store =
@@ -103,7 +108,8 @@ impl Init<'_> {
         let mut state = stored.effective_state(&catalog, Some(source));
         if self.options.prune {
             self.prune(&mut state, &catalog)?;
-            // A running session picks up added tables by itself, but would keep using the removed ones, so it must be fenced.
+            // A running session picks up added tables by itself, but would keep using the removed
+            // ones, so it must be fenced.
             if stored.is_trusted && stored.current_state().is_some() {
                 transaction.take_ownership(&mut state, &catalog).await?;
             }
@@ -122,8 +128,8 @@ impl Init<'_> {
         self.report_skipped(&existing, has_new_slot).await
     }
 
-    /// Describes the tables that `--prune` removes, with their unprocessed rows. Call it outside the state transaction, which
-    /// a failed count would abort.
+    /// Describes the tables that `--prune` removes, with their unprocessed rows. Call it outside
+    /// the state transaction, which a failed count would abort.
     async fn describe_pruned_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
         let Context { config, session, .. } = self.context;
         let mut lines = Vec::new();
@@ -165,15 +171,16 @@ impl Init<'_> {
         let removed =
             state.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
         for oid in removed {
-            // `retire_table` remembers the OID and name, so that the table's receipts are not taken for those of another table.
+            // `retire_table` remembers the OID and name, so that the table's receipts are not taken
+            // for those of another table.
             state.retire_table(oid);
             state.remove_table(oid);
         }
         Ok(())
     }
 
-    /// Creates the slot and the state of a new relay, or adopts a slot that has no state. Fails if the relay could not start
-    /// with the slot and state that exist.
+    /// Creates the slot and the state of a new relay, or adopts a slot that has no state. Fails if
+    /// the relay could not start with the slot and state that exist.
     pub(super) async fn ensure_slot(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         if StoredState::read(session, name).await?.is_none() {
@@ -183,7 +190,8 @@ impl Init<'_> {
         let existing_slot = slot::describe(session, name).await?;
         let view = self.context.view().await?;
         if view.is_none() {
-            // A `reshard` may have removed the state since `init` began. Nobody would read a new slot for the replaced relay.
+            // A `reshard` may have removed the state since `init` began. Nobody would read a new
+            // slot for the replaced relay.
             store::shards::verify_count(session, &config.source).await?;
         }
         // The relay may have confirmed a tagged position.
@@ -193,7 +201,8 @@ impl Init<'_> {
             .map(slot::untagged)
             .unwrap_or_default();
 
-        // The result says how the relay would start now, and has the failure that would prevent the start, if any.
+        // The result says how the relay would start now, and has the failure that would prevent the
+        // start, if any.
         match preflight::decide_start(&self.context, name, existing_slot.as_ref(), view.as_ref())
             .await?
         {
@@ -226,7 +235,8 @@ impl Init<'_> {
         }
     }
 
-    /// Creates a relay in WAL mode. It starts at a new slot, or at its tables if the existing rows are backfilled.
+    /// Creates a relay in WAL mode. It starts at a new slot, or at its tables if the existing rows
+    /// are backfilled.
     async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
         let existing = self.decide_existing_rows().await?;
         if !existing.should_backfill {
@@ -239,14 +249,16 @@ impl Init<'_> {
         self.create_or_defer_slot(name, &existing).await
     }
 
-    /// Creates the slot of a new relay whose stored state starts at its tables, or leaves that to `run` if a backfill is due.
+    /// Creates the slot of a new relay whose stored state starts at its tables, or leaves that to
+    /// `run` if a backfill is due.
     pub(super) async fn create_or_defer_slot(
         &mut self,
         name: &str,
         existing: &ExistingRows,
     ) -> Result<(), Failure> {
-        // A slot would retain WAL during the backfill, so it is deferred if possible. It is needed now for logical messages, and
-        // for an empty outbox, whose rows may be deleted right after their insert. Only a slot retains those events.
+        // A slot would retain WAL during the backfill, so it is deferred if possible. It is needed
+        // now for logical messages, and for an empty outbox, whose rows may be deleted
+        // right after their insert. Only a slot retains those events.
         if self.context.config.source.messages.is_empty()
             && existing.has_rows
             && existing.should_backfill
@@ -270,7 +282,8 @@ impl Init<'_> {
             // so that a backfill reads them.
             state.attach_slot(position);
         } else {
-            // Starting directly at the slot skips the existing rows, so the audit must expect receipts only for later ones.
+            // Starting directly at the slot skips the existing rows, so the audit must expect
+            // receipts only for later ones.
             state.checkpoint.source = Source::Slot;
             state.checkpoint.position = position;
             self.reset_receipt_horizon(&mut state, &catalog).await?;
@@ -280,7 +293,8 @@ impl Init<'_> {
         transaction.commit(&state).await
     }
 
-    /// Creates the slot as the administrator, or as the relay's role if only that may manage slots. Returns its position.
+    /// Creates the slot as the administrator, or as the relay's role if only that may manage slots.
+    /// Returns its position.
     async fn create_slot(&mut self, name: &str, record_sql: Option<&str>) -> Result<Lsn, Failure> {
         let admin = client::connect(self.admin, APPLICATION_NAME).await?;
         let relay =
@@ -288,7 +302,8 @@ impl Init<'_> {
         self.create_slot_on(relay.unwrap_or(admin), name, record_sql).await
     }
 
-    /// Creates the slot in the SQL session `creator`, and returns its position. [`slot::create`] explains `record_sql`.
+    /// Creates the slot in the SQL session `creator`, and returns its position. [`slot::create`]
+    /// explains `record_sql`.
     pub(super) async fn create_slot_on(
         &mut self,
         creator: SqlSession,
@@ -303,7 +318,8 @@ impl Init<'_> {
         Ok(created.position)
     }
 
-    /// Stores a new relay with its choice of existing rows, in one transaction, and reports the rows that it skips.
+    /// Stores a new relay with its choice of existing rows, in one transaction, and reports the
+    /// rows that it skips.
     pub(super) async fn create_state(
         &mut self,
         name: &str,
@@ -328,7 +344,8 @@ impl Init<'_> {
         self.report_skipped(existing, has_new_slot).await
     }
 
-    /// Writes the initial state of a new relay within the caller's transaction. Does nothing if the relay exists already.
+    /// Writes the initial state of a new relay within the caller's transaction. Does nothing if the
+    /// relay exists already.
     pub(super) async fn write_state(
         &self,
         transaction: &mut StateTransaction<'_>,
@@ -399,7 +416,8 @@ impl Init<'_> {
                     if existing.is_decided_by_status_column(table.oid) {
                         state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);
-                            // The status column shows which rows are unsent, so the table needs no backfill.
+                            // The status column shows which rows are unsent, so the table needs no
+                            // backfill.
                             entry.pin = None;
                         });
                     }

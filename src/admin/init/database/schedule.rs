@@ -1,7 +1,8 @@
-//! Implements the step of `init` for schedule tables, which hold events until the relay moves them to the outbox.
+//! Implements the step of `init` for schedule tables, which hold events until the relay moves them
+//! to the outbox.
 //!
-//! A wrong owner, a lagging sequence or an unusable table causes only a warning, because a deployment that runs `init` at
-//! every start must still deliver its ordinary events.
+//! A wrong owner, a lagging sequence or an unusable table causes only a warning, because a
+//! deployment that runs `init` at every start must still deliver its ordinary events.
 
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use crate::primitives::failure::Failure;
 const OWNER_CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Init<'_> {
-    /// Creates or repairs each schedule table, and grants the relay the privileges to move its rows.
+    /// Creates or repairs each schedule table, and grants the relay the privileges to move its
+    /// rows.
     pub(super) async fn ensure_schedule_tables(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session, .. } = self.context;
         for table in ScheduleTable::all(&config.source) {
-            // Check and grant the privileges of the relay's user, who may differ from the user who runs `init`.
+            // Check and grant the privileges of the relay's user, who may differ from the user who
+            // runs `init`.
             let mut table = table.for_role(&settings.user);
             table.describe_outbox(session, &config.source).await?;
             let exists = existing_tables(session).await?.contains(&table.name);
@@ -56,7 +59,8 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Records the columns of each schedule table. This must follow the creation of the relay's state, which clears unused rows.
+    /// Records the columns of each schedule table. This must follow the creation of the relay's
+    /// state, which clears unused rows.
     pub(super) async fn record_schedule_columns(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         for mut table in ScheduleTable::all(&config.source) {
@@ -77,7 +81,8 @@ impl Init<'_> {
         let ddl_result =
             session.ddl(&error_context, &table.owner_sql(), OWNER_CHANGE_LOCK_TIMEOUT).await;
         match table.wrong_owner(session).await? {
-            // The owner is still wrong. Report the statement's error if it had one, and otherwise the mismatch itself.
+            // The owner is still wrong. Report the statement's error if it had one, and otherwise
+            // the mismatch itself.
             Some(owner_mismatch) => self.warn_of(&ddl_result.err().unwrap_or(owner_mismatch)),
             None => {
                 self.report("changed", &format!("owner of {} to that of its outbox", table.name))
@@ -85,11 +90,12 @@ impl Init<'_> {
         }
     }
 
-    /// Advances the sequence of `schedule_id` if it lags behind the table's rows, and warns if that fails.
+    /// Advances the sequence of `schedule_id` if it lags behind the table's rows, and warns if that
+    /// fails.
     async fn repair_sequence(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
         let session = self.context.session;
-        // `None` means that the sequence does not lag. An error is ignored here, because the caller or `pgoutbox check` reports a
-        // table that cannot be read.
+        // `None` means that the sequence does not lag. An error is ignored here, because the caller
+        // or `pgoutbox check` reports a table that cannot be read.
         let Ok(Some(repair_sql)) = table.sequence_repair(session).await else { return Ok(()) };
         let sequence = format!("sequence of `schedule_id` in {}", table.name);
         match session.batch(&format!("advancing the {sequence}"), &repair_sql).await {
@@ -102,7 +108,8 @@ impl Init<'_> {
         self.report("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
     }
 
-    /// Warns of schedule tables whose outbox is gone. A renamed outbox gets a new schedule table, and no relay reads the old one.
+    /// Warns of schedule tables whose outbox is gone. A renamed outbox gets a new schedule table,
+    /// and no relay reads the old one.
     async fn warn_of_orphans(&mut self) -> Result<(), Failure> {
         let configured = ScheduleTable::all(&self.context.config.source);
         for name in orphaned_tables(self.context.session).await? {

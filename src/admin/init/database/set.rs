@@ -21,7 +21,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 impl Init<'_> {
-    /// Creates the state and the slot of each shard that has no state yet, and checks the other shards.
+    /// Creates the state and the slot of each shard that has no state yet, and checks the other
+    /// shards.
     pub(super) async fn ensure_shards(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let shard_configs = config.all_shards();
@@ -61,17 +62,20 @@ impl Init<'_> {
         let mut result = Ok(());
         for (shard, existing_rows) in &new_shards {
             self.report("created", &format!("relay state for shard {}", shard_name(shard)))?;
-            // If the shard's slot exists already, the relay will take it over, and backfill the rows from before the slot's position.
+            // If the shard's slot exists already, the relay will take it over, and backfill the
+            // rows from before the slot's position.
             let needs_slot = result.is_ok()
                 && is_wal_mode
                 && slot::describe(session, shard_name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
-                // If a backfill is due, this may leave the slot's creation to `run`, so that no WAL is retained during the backfill.
+                // If a backfill is due, this may leave the slot's creation to `run`, so that no WAL
+                // is retained during the backfill.
                 result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
             }
-            // Report skipped rows even after a failure. The decision to skip them is stored, so the next `init` would not mention them.
-            // A shard with a new slot also skips the rows that were committed while that slot was created.
+            // Report skipped rows even after a failure. The decision to skip them is stored, so the
+            // next `init` would not mention them. A shard with a new slot also skips
+            // the rows that were committed while that slot was created.
             let has_new_slot = needs_slot && result.is_ok();
             let reported = init.report_skipped(existing_rows, has_new_slot).await;
             result = result.and(reported);
@@ -100,7 +104,8 @@ impl Init<'_> {
         let mut created = Vec::new();
         for shard in shard_configs {
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
-            // The shard will get a new slot instead of adopting another client's. Its position is zero until that slot is created.
+            // The shard will get a new slot instead of adopting another client's. Its position is
+            // zero until that slot is created.
             let is_own_slot = true;
             let is_new =
                 store::create_relay(session, shard_name(shard), Lsn::ZERO, is_own_slot).await?;
@@ -132,9 +137,10 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Resets a pending shard unless it is ready for the handover. In WAL mode, it gets its publication and a new slot.
-    /// Dropping its previous slot is safe, because the shard has delivered nothing. `shards::restart_pending` resets the stored
-    /// state, and records where the new slot starts.
+    /// Resets a pending shard unless it is ready for the handover. In WAL mode, it gets its
+    /// publication and a new slot. Dropping its previous slot is safe, because the shard has
+    /// delivered nothing. `shards::restart_pending` resets the stored state, and records where
+    /// the new slot starts.
     async fn prepare_pending_source(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -154,8 +160,9 @@ impl Init<'_> {
         let extra_table_oids = Vec::new();
         let catalog = Catalog::read(session, source, extra_table_oids).await?;
         shards::drop_pending_slot(session, &view).await?;
-        // Create the slot as the administrator, never as the relay's role. The administrator must later drop the old shards' slots,
-        // so a missing REPLICATION privilege should cause a failure now, before the handover.
+        // Create the slot as the administrator, never as the relay's role. The administrator must
+        // later drop the old shards' slots, so a missing REPLICATION privilege should cause
+        // a failure now, before the handover.
         let creator = connect(self.admin, APPLICATION_NAME).await?;
         let position = self.create_slot_on(creator, name, /* record_sql */ None).await?;
         store::set_timeline(session, name, functions::timeline(session).await?).await?;

@@ -1,4 +1,5 @@
-//! Implements the step of `init` that creates or migrates the tables in the schema `pgoutbox`, which hold the relay's state.
+//! Implements the step of `init` that creates or migrates the tables in the schema `pgoutbox`,
+//! which hold the relay's state.
 
 use super::Init;
 use crate::config::SourceMode;
@@ -8,23 +9,27 @@ use crate::postgres::store::{self, StateFormat, TableState, format};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
-    /// Brings the state tables to the current format, records that format's version, and sets up the receipt tables.
+    /// Brings the state tables to the current format, records that format's version, and sets up
+    /// the receipt tables.
     pub(super) async fn ensure_state_tables(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
-        // The DDL runs only if it is needed, because it requires privileges even with IF NOT EXISTS.
+        // The DDL runs only if it is needed, because it requires privileges even with IF NOT
+        // EXISTS.
         if !is_ready || !StateFormat::has_version_column(session).await? {
-            // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
+            // In WAL mode, a relay can still stream with the oldest format, though without parking
+            // or retention.
             let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
             // If the tables are ready, only the column for the format's version is missing, and the
             // relay can run without it.
             let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
-            // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
-            // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
-            // role on every start must survive an upgrade.
+            // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone
+            // does not. Missing privileges are tolerated if the relay can run anyway,
+            // because a deployment that runs `init` as the relay's role on every start
+            // must survive an upgrade.
             match live::migrate(session, sql).await {
                 Err(failure) if is_permission_denied(&failure) && is_ready => {}
                 Err(failure) if is_permission_denied(&failure) && can_run_unmigrated => {

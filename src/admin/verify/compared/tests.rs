@@ -1,4 +1,5 @@
-//! Tests how `pgoutbox verify` matches Kafka records with outbox events, and which verdicts it gives.
+//! Tests how `pgoutbox verify` matches Kafka records with outbox events, and which verdicts it
+//! gives.
 //!
 //! Events are numbered in insertion order. Event `n` is created at second `n`, and all records are
 //! in one partition.
@@ -41,7 +42,8 @@ fn identity_of(key: &str, n: i64) -> u64 {
     identity(0, "t", Some(key.as_bytes()), n.to_string().as_bytes())
 }
 
-/// Matches a record for each of these events of key `k`, at consecutive offsets and with the event's creation time.
+/// Matches a record for each of these events of key `k`, at consecutive offsets and with the
+/// event's creation time.
 fn match_records(events: &mut ComparedEvents, numbers: &[i64]) {
     for (offset, n) in (0..).zip(numbers) {
         events.match_record(identity_of("k", *n), (PARTITION, offset), n * 1000, NOT_RESENT);
@@ -81,7 +83,8 @@ fn an_event_delivered_after_a_later_one_is_out_of_order() {
 #[test]
 fn records_in_commit_order_are_accepted_despite_another_insert_order() {
     let mut events = events(3);
-    // Event 3 commits before event 2. A record's timestamp is its commit time, which therefore grows with the offset.
+    // Event 3 commits before event 2. A record's timestamp is its commit time, which therefore
+    // grows with the offset.
     for (offset, n) in [(0, 1), (1, 3), (2, 2)] {
         let commit_time_ms = offset * 1000;
         events.match_record(identity_of("k", n), (PARTITION, offset), commit_time_ms, NOT_RESENT);
@@ -110,7 +113,8 @@ fn a_resend_repairs_a_key_only_if_it_ends_with_the_newest_event() {
             assert_eq!(matched, if n == 1 { RecordMatch::First } else { RecordMatch::Duplicate });
         }
 
-        // If the resend stops at event 2, that event still follows event 3, and is also the key's last record.
+        // If the resend stops at event 2, that event still follows event 3, and is also the key's
+        // last record.
         let expected = [(2, Verdict::OutOfOrder), (2, Verdict::Stale)];
         let expected = if last_resent == 2 { &expected[..] } else { &[] };
         assert_eq!(deviations(&mut events, NOTHING_REMOVED), expected);
@@ -209,8 +213,9 @@ fn events_that_exceed_the_memory_limit_are_compared_in_several_passes() {
 #[test]
 fn adding_fails_if_a_single_key_exceeds_the_memory_limit() {
     let mut events = ComparedEvents::new(3);
-    // Four events of one key exceed the limit of three. When memory is full, `add` defers half of the key hashes to a later pass. If
-    // `k` is among them, the pass ends without events and the loop repeats. Once no further split is possible, `add` returns `false`.
+    // Four events of one key exceed the limit of three. When memory is full, `add` defers half of
+    // the key hashes to a later pass. If `k` is among them, the pass ends without events and
+    // the loop repeats. Once no further split is possible, `add` returns `false`.
     while (1..=4).all(|n| events.add(event("k", n))) {
         let needs_another_pass =
             events.finish_pass(&[NOTHING_REMOVED], |event, _| panic!("{event:?}"));

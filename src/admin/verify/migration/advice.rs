@@ -1,20 +1,24 @@
-//! Finds the columns of a row that Debezium's record was built from, so that `pgoutbox verify --migration` can suggest
-//! route settings that produce the same record. A suggestion is YAML, usually a template such as `'${column}'`.
+//! Finds the columns of a row that Debezium's record was built from, so that `pgoutbox verify
+//! --migration` can suggest route settings that produce the same record. A suggestion is YAML,
+//! usually a template such as `'${column}'`.
 
 use crate::admin::verify::encoding::{json_members, strip_json_encoding, with_json_spacing};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value, time_micros, types};
 
-/// The minimum length of a column value that is looked for in a topic name. A shorter value could occur there by chance.
+/// The minimum length of a column value that is looked for in a topic name. A shorter value could
+/// occur there by chance.
 const MIN_TOPIC_PART_BYTES: usize = 2;
 
-/// Returns the name of the first column whose value a Kafka Connect converter could have encoded as `bytes`.
+/// Returns the name of the first column whose value a Kafka Connect converter could have encoded as
+/// `bytes`.
 pub(super) fn source_column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'r str> {
     let content = strip_json_encoding(bytes);
     let is_source = |(_, type_oid, text): &(&str, u32, &[u8])| match *type_oid {
         _ if **text == *content => true,
         types::BOOL => matches!((*text, &*content), (b"t", b"true") | (b"f", b"false")),
         types::JSON | types::JSONB => {
-            // The empty spacing removes the whitespace between JSON tokens, so that formatting does not affect the comparison.
+            // The empty spacing removes the whitespace between JSON tokens, so that formatting does
+            // not affect the comparison.
             with_json_spacing(text, b"") == with_json_spacing(&content, b"")
         }
         types::TIMESTAMP | types::TIMESTAMPTZ => is_same_time(text, &content),
@@ -28,8 +32,9 @@ pub(super) fn column_template(row: &OutboxEvent, bytes: &[u8]) -> Option<String>
     source_column(row, bytes).map(|name| yaml_quoted(&format!("${{{name}}}")))
 }
 
-/// Returns a template that gives `topic` for this row. It replaces the longest column value in the topic name with a
-/// placeholder. If the name contains no column value, the template is the name itself.
+/// Returns a template that gives `topic` for this row. It replaces the longest column value in the
+/// topic name with a placeholder. If the name contains no column value, the template is the name
+/// itself.
 pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
     // Each candidate is the length of a template's constant text, and the template.
     let mut candidates = Vec::new();
@@ -38,7 +43,8 @@ pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
             continue;
         }
         let text = String::from_utf8_lossy(text);
-        // Each pair is a template filter, as in `${type|lower}`, and the text that it would produce.
+        // Each pair is a template filter, as in `${type|lower}`, and the text that it would
+        // produce.
         let forms = [
             ("", text.to_string()),
             ("|lower", text.to_lowercase()),
@@ -61,7 +67,8 @@ pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
 /// member is `payload`, and whose other members each come from a column.
 pub(super) fn envelope_setting(row: &OutboxEvent, value: &[u8]) -> Option<String> {
     let mut members: Vec<_> = json_members(value)?.into_iter().collect();
-    // `json_members` sorts by name. Each member's JSON is a slice of `value`, so sorting by address restores the document's order.
+    // `json_members` sorts by name. Each member's JSON is a slice of `value`, so sorting by address
+    // restores the document's order.
     members.sort_by_key(|(_, json)| json.get().as_ptr());
     let (first_name, payload) = members.first()?;
     if first_name != "payload"
@@ -94,7 +101,8 @@ fn non_null_columns(row: &OutboxEvent) -> impl Iterator<Item = (&str, u32, &[u8]
     })
 }
 
-/// Returns whether `content` is the PostgreSQL timestamp `text` in ISO 8601, or in Unix milliseconds or microseconds.
+/// Returns whether `content` is the PostgreSQL timestamp `text` in ISO 8601, or in Unix
+/// milliseconds or microseconds.
 fn is_same_time(text: &[u8], content: &[u8]) -> bool {
     let (Some(micros), Ok(content)) = (time_micros(text), str::from_utf8(content)) else {
         return false;

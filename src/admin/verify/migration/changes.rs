@@ -1,6 +1,8 @@
-//! Lists the changes to a route's settings that `pgoutbox verify --migration` tries when a record differs from Debezium's.
+//! Lists the changes to a route's settings that `pgoutbox verify --migration` tries when a record
+//! differs from Debezium's.
 //!
-//! The first candidate that makes the records match is suggested as the fix, so each list has the smallest changes first.
+//! The first candidate that makes the records match is suggested as the fix, so each list has the
+//! smallest changes first.
 
 use crate::config::{Converter, Decimals, MessageConfig, TimePrecision};
 
@@ -67,7 +69,8 @@ pub(super) fn value_fixes() -> Vec<ChangeSet> {
     fixes.extend(CONVERTERS.map(|converter| vec![ValueConverter(converter)]));
     fixes.extend(TYPE_MODES.map(|mode| vec![mode]));
 
-    // Expanding the payload requires a JSON converter, so the two settings may have to change together.
+    // Expanding the payload requires a JSON converter, so the two settings may have to change
+    // together.
     for converter in CONVERTERS {
         fixes.push(vec![ValueConverter(converter), ExpandPayload(true)]);
         fixes.push(vec![ValueConverter(converter), ExpandPayload(false)]);
@@ -130,7 +133,8 @@ impl SettingChange {
     }
 }
 
-/// Returns whether changed settings are still a valid configuration: `expand_payload` requires a JSON value converter.
+/// Returns whether changed settings are still a valid configuration: `expand_payload` requires a
+/// JSON value converter.
 pub(super) fn is_valid(MessageConfig { converters, .. }: &MessageConfig) -> bool {
     converters.expand_payload.is_none() || converters.value.is_some_and(Converter::is_json)
 }

@@ -2,8 +2,9 @@
 //!
 //! This module compares the destinations, and [`RecordPair`] compares the content.
 //!
-//! A table does not record its rows' transactions, so rows are routed with `Transaction::default()`. The router identifies a sink or a
-//! route by its index in the configuration, which is the `.0` of its `sink` and `route` fields.
+//! A table does not record its rows' transactions, so rows are routed with
+//! `Transaction::default()`. The router identifies a sink or a route by its index in the
+//! configuration, which is the `.0` of its `sink` and `route` fields.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -66,14 +67,16 @@ impl<'a> Matcher<'a> {
         Ok(topics)
     }
 
-    /// Returns one outcome per record. If several rows have a record's ID, the closest match counts.
+    /// Returns one outcome per record. If several rows have a record's ID, the closest match
+    /// counts.
     pub(super) async fn compare(
         &mut self,
         cluster: &Cluster<'_>,
         topic: &str,
         records: &[WholeRecord],
     ) -> Result<Vec<Outcome>, Failure> {
-        // Group the records by event ID. Each is paired with its best outcome so far, or `None` until a row is found.
+        // Group the records by event ID. Each is paired with its best outcome so far, or `None`
+        // until a row is found.
         let mut by_id: BTreeMap<String, Vec<(SampledRecord<'_>, Option<Outcome>)>> =
             BTreeMap::new();
         for record in records {
@@ -112,7 +115,8 @@ impl<'a> Matcher<'a> {
 
         let mut outcomes = BTreeMap::new();
         for (id, entries) in by_id {
-            // The report prints event IDs. If the header's value fits no table's ID column, it may be confidential data, so it is left out.
+            // The report prints event IDs. If the header's value fits no table's ID column, it may
+            // be confidential data, so it is left out.
             let is_valid_id = tables.all.iter().any(|table| can_hold_id(table, &id));
             for (sampled, best) in entries {
                 let outcome = best.unwrap_or_else(|| self.compare_without_row(sampled, &id));
@@ -120,25 +124,28 @@ impl<'a> Matcher<'a> {
                 outcomes.insert((sampled.record.partition, sampled.record.offset), outcome);
             }
         }
-        // A record without an event ID gets the default outcome, which means that it was not compared.
+        // A record without an event ID gets the default outcome, which means that it was not
+        // compared.
         Ok(records
             .iter()
             .map(|record| outcomes.remove(&(record.partition, record.offset)).unwrap_or_default())
             .collect())
     }
 
-    /// Returns whether the record plausibly came from `row`, which has its ID. A short ID, such as a serial number, can match by chance,
-    /// so one of these must also hold:
+    /// Returns whether the record plausibly came from `row`, which has its ID. A short ID, such as
+    /// a serial number, can match by chance, so one of these must also hold:
     ///
     /// - The record's value is built from the row.
-    /// - A route can produce the record's topic, and either the record's key is one of the row's columns or there is only one table.
+    /// - A route can produce the record's topic, and either the record's key is one of the row's
+    ///   columns or there is only one table.
     fn is_row_of(
         &self,
         SampledRecord { cluster, topic, record }: SampledRecord<'_>,
         row: &OutboxEvent,
     ) -> bool {
         let value = record.value.as_deref();
-        // The value matches if it encodes one of the row's columns, or is a JSON object that is built from them.
+        // The value matches if it encodes one of the row's columns, or is a JSON object that is
+        // built from them.
         let value_matches = value.is_some_and(|value| {
             advice::source_column(row, value).is_some()
                 || advice::envelope_setting(row, value).is_some()
@@ -167,7 +174,8 @@ impl<'a> Matcher<'a> {
                 let setting = undeliverable
                     .route
                     .map_or("routes[].match".to_owned(), |route| format!("routes[{}]", route.0));
-                // Report only the short name of the reason, because the full text can quote the row.
+                // Report only the short name of the reason, because the full text can quote the
+                // row.
                 return not_sent_here(
                     &format!("pgoutbox cannot deliver the event (`{}`)", undeliverable.code),
                     setting,
@@ -199,8 +207,8 @@ impl<'a> Matcher<'a> {
         Outcome { expected_topic: Some(expected.into_owned()), ..outcome }
     }
 
-    /// Compares a record that has no row with a stand-in row for every route and shape that could have produced it, and
-    /// returns the closest match.
+    /// Compares a record that has no row with a stand-in row for every route and shape that could
+    /// have produced it, and returns the closest match.
     fn compare_without_row(&mut self, sampled: SampledRecord<'_>, id: &str) -> Outcome {
         let SampledRecord { cluster, topic, record } = sampled;
         let tables: Vec<_> =
@@ -250,7 +258,8 @@ impl<'a> Matcher<'a> {
         Outcome { expected_topic: Some(topic.to_owned()), ..outcome }
     }
 
-    /// Compares the two records' keys, partitions, headers and values. `has_row` is false for a stand-in row.
+    /// Compares the two records' keys, partitions, headers and values. `has_row` is false for a
+    /// stand-in row.
     fn compare_content(
         &mut self,
         sampled: SampledRecord<'_>,
@@ -274,8 +283,8 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Returns the event ID in the `id` header that Debezium's EventRouter sets. Returns `None` for resent events and dead
-/// letters, whose extra headers show that pgoutbox wrote them.
+/// Returns the event ID in the `id` header that Debezium's EventRouter sets. Returns `None` for
+/// resent events and dead letters, whose extra headers show that pgoutbox wrote them.
 fn event_id(record: &WholeRecord) -> Option<String> {
     let is_ours =
         [RESENT_HEADER, ORIGINAL_TARGET_HEADER].iter().any(|name| record.header(name).is_some());
@@ -286,14 +295,15 @@ fn event_id(record: &WholeRecord) -> Option<String> {
     String::from_utf8(strip_json_encoding(id).into_owned()).ok()
 }
 
-/// Returns the outcome for a record that pgoutbox would not produce at all. `part` names the part of the record that
-/// differs, and `setting` is the path of the responsible setting.
+/// Returns the outcome for a record that pgoutbox would not produce at all. `part` names the part
+/// of the record that differs, and `setting` is the path of the responsible setting.
 fn unmatched(part: &'static str, message: &str, setting: String) -> Outcome {
     let difference = Difference { part, message: message.to_owned(), setting, fix: None };
     Outcome { is_compared: true, differences: vec![difference], ..Outcome::default() }
 }
 
-/// Returns the tables' shapes, leaving out those that repeat an earlier one's column names and types.
+/// Returns the tables' shapes, leaving out those that repeat an earlier one's column names and
+/// types.
 fn distinct_shapes<'t>(tables: impl Iterator<Item = &'t Arc<Table>>) -> Vec<&'t Arc<Shape>> {
     let mut seen = HashSet::new();
     let columns =

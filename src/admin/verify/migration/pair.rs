@@ -1,5 +1,6 @@
-//! Compares the key, partition, headers and value of two records of one event, for `pgoutbox verify --migration`. Each
-//! difference names the responsible setting and, where possible, the value that fixes it.
+//! Compares the key, partition, headers and value of two records of one event, for `pgoutbox verify
+//! --migration`. Each difference names the responsible setting and, where possible, the value that
+//! fixes it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use crate::routing::RoutedEvent;
 use crate::schema::RecordPart;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
-/// The length of the version and the trace ID at the start of a W3C `traceparent` header. The span ID follows them.
+/// The length of the version and the trace ID at the start of a W3C `traceparent` header. The span
+/// ID follows them.
 const TRACE_PREFIX_BYTES: usize = 35;
 
 /// Two records of one event.
@@ -41,7 +43,8 @@ enum Part<'a> {
     Value,
 }
 
-/// The path of the setting that causes a difference, and the YAML value that removes it, if one is known.
+/// The path of the setting that causes a difference, and the YAML value that removes it, if one is
+/// known.
 type Cause = (String, Option<String>);
 
 impl<'p> RecordPair<'p, '_> {
@@ -60,7 +63,8 @@ impl<'p> RecordPair<'p, '_> {
             .filter(|name| !name.starts_with(DEBEZIUM_CONTEXT_PREFIX))
             .map(Part::Header);
 
-        // Route the row again as part of an arbitrary other transaction, to see which parts depend on the transaction.
+        // Route the row again as part of an arbitrary other transaction, to see which parts depend
+        // on the transaction.
         let other_transaction =
             Transaction { xid: 1, commit_lsn: Lsn::new(1), commit_time_micros: 1_000_000 };
         let no_changes = &[];
@@ -125,7 +129,8 @@ impl<'p> RecordPair<'p, '_> {
         })
     }
 
-    /// Compares the content of `part`, and returns one difference for each setting that has to change.
+    /// Compares the content of `part`, and returns one difference for each setting that has to
+    /// change.
     fn content_differences(&mut self, part: Part<'_>) -> Vec<Difference> {
         if self.matches(part, self.ours) {
             return Vec::new();
@@ -152,7 +157,8 @@ impl<'p> RecordPair<'p, '_> {
         causes.into_iter().map(difference).collect()
     }
 
-    /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
+    /// Returns a difference if `part` depends on an Avro schema, and the two records have different
+    /// schema IDs.
     fn schema_id_difference(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
             // Each `avro` describes the route's key or its value. The schema ID either precedes the
@@ -176,12 +182,14 @@ impl<'p> RecordPair<'p, '_> {
         })
     }
 
-    /// Returns whether `part` of `event` matches Debezium's: byte for byte with a real row, and otherwise in its encoding.
+    /// Returns whether `part` of `event` matches Debezium's: byte for byte with a real row, and
+    /// otherwise in its encoding.
     fn matches(&self, part: Part<'_>, event: &RoutedEvent) -> bool {
         let theirs = self.their_bytes(part);
         let ours = part.bytes_in(event);
         match (part, theirs, ours) {
-            // Debezium starts a span of its own within the trace, so the span IDs differ and are not compared.
+            // Debezium starts a span of its own within the trace, so the span IDs differ and are
+            // not compared.
             (Part::Header("traceparent"), Some(theirs), Some(ours)) if self.has_row => {
                 theirs.get(..TRACE_PREFIX_BYTES).unwrap_or(theirs)
                     == ours.get(..TRACE_PREFIX_BYTES).unwrap_or(ours)
@@ -196,12 +204,14 @@ impl<'p> RecordPair<'p, '_> {
                 stand_in::has_same_value_encoding(theirs, ours, is_envelope)
             }
             (_, Some(theirs), Some(ours)) => stand_in::has_same_encoding(theirs, ours),
-            // One side is null. That proves no difference, because it is unknown which columns of the deleted row were NULL.
+            // One side is null. That proves no difference, because it is unknown which columns of
+            // the deleted row were NULL.
             _ => true,
         }
     }
 
-    /// Tries the candidate changes to the route's encoding settings, and returns the smallest that makes `part` match.
+    /// Tries the candidate changes to the route's encoding settings, and returns the smallest that
+    /// makes `part` match.
     fn find_encoding_fix(&mut self, part: Part<'_>) -> Option<Vec<Cause>> {
         let fixes = match part {
             Part::Key => key_fixes(),
@@ -215,8 +225,9 @@ impl<'p> RecordPair<'p, '_> {
                 &self.ours.event,
                 &Transaction::default(),
             );
-            // With a stand-in row, `matches` accepts a null part, because the deleted row may have had a NULL there. A change that merely
-            // makes our part null would therefore pass for a fix, and must be ruled out.
+            // With a stand-in row, `matches` accepts a null part, because the deleted row may have
+            // had a NULL there. A change that merely makes our part null would
+            // therefore pass for a fix, and must be ruled out.
             event.is_some_and(|event| {
                 self.matches(part, &event) && (self.has_row || part.bytes_in(&event).is_some())
             })
@@ -233,7 +244,8 @@ impl<'p> RecordPair<'p, '_> {
     /// Infers which setting causes a difference that no change of encoding removes.
     fn infer_cause(&self, part: Part<'_>) -> Cause {
         let row = &self.ours.event;
-        // `source_column` searches the row for the column that has Debezium's value. That is meaningful only for a real row.
+        // `source_column` searches the row for the column that has Debezium's value. That is
+        // meaningful only for a real row.
         let value = if self.has_row { self.their_bytes(part) } else { None };
         match part {
             // Debezium's value starts with a schema registry ID, which the setting `schema` adds.
@@ -265,8 +277,8 @@ impl<'p> RecordPair<'p, '_> {
         }
     }
 
-    /// Returns a difference if pgoutbox would choose another partition. If `key_difference` explains that, the result has
-    /// the same setting and fix.
+    /// Returns a difference if pgoutbox would choose another partition. If `key_difference`
+    /// explains that, the result has the same setting and fix.
     fn partition_difference(&self, key_difference: Option<&Difference>) -> Option<Difference> {
         let WholeRecord { partition, key: their_key, .. } = self.theirs;
         let partition_of_key = |key: &[u8]| self.logs.partition_of(self.topic, key);
@@ -280,7 +292,8 @@ impl<'p> RecordPair<'p, '_> {
             (true, None) => partition_of_key(self.ours.key.as_ref().unwrap_or(&self.ours.id)),
             // The partition column of a stand-in row is made up.
             (false, Some(_)) => return None,
-            // A stand-in row's key is made up too, so check where pgoutbox would send Debezium's key.
+            // A stand-in row's key is made up too, so check where pgoutbox would send Debezium's
+            // key.
             (false, None) => their_key_partition?,
         };
         if ours == *partition {
@@ -288,7 +301,8 @@ impl<'p> RecordPair<'p, '_> {
         }
 
         let (message, setting, fix) = match (self.ours.partition, key_difference) {
-            // Both sides choose the partition by the key's hash, so the partitions differ only because the keys do.
+            // Both sides choose the partition by the key's hash, so the partitions differ only
+            // because the keys do.
             (None, Some(key_difference)) if their_key_partition == Some(*partition) => (
                 "the different key selects another partition",
                 key_difference.setting.clone(),
@@ -317,11 +331,13 @@ impl<'p> RecordPair<'p, '_> {
             .is_some_and(|it| it.contains_key("payload"))
     }
 
-    /// Returns the YAML value that would reproduce Debezium's `part`: a column's template, or `null` for no key.
+    /// Returns the YAML value that would reproduce Debezium's `part`: a column's template, or
+    /// `null` for no key.
     fn suggest_template(&self, part: Part<'_>) -> Option<String> {
         match self.their_bytes(part) {
-            // Debezium sent no key, so suggest `key: null`. If our key is empty, however, Debezium may have omitted the key only because
-            // this row's key column is empty, and nothing is suggested.
+            // Debezium sent no key, so suggest `key: null`. If our key is empty, however, Debezium
+            // may have omitted the key only because this row's key column is empty, and
+            // nothing is suggested.
             None if part == Part::Key && self.ours.key.as_deref() != Some(b"") => {
                 Some("null".to_owned())
             }
@@ -345,7 +361,8 @@ impl<'p> RecordPair<'p, '_> {
 }
 
 impl Part<'_> {
-    /// Returns this part of our record, or `None` if it is null or missing. The last of a repeated header counts.
+    /// Returns this part of our record, or `None` if it is null or missing. The last of a repeated
+    /// header counts.
     fn bytes_in(self, event: &RoutedEvent) -> Option<&[u8]> {
         match self {
             Self::Key => event.key.as_deref(),

@@ -8,13 +8,15 @@ use serde::Serialize;
 use crate::admin::verify::report::MAX_EXAMPLES;
 use crate::sink::kafka::log::WholeRecord;
 
-/// The prefix of the headers with which Debezium identifies the Kafka Connect connector and task that wrote a record.
+/// The prefix of the headers with which Debezium identifies the Kafka Connect connector and task
+/// that wrote a record.
 pub(super) const DEBEZIUM_CONTEXT_PREFIX: &str = "__debezium.context.";
 
 /// The maximum number of distinct differences in the report. Their messages quote topic and header
 /// names, so every record could add another one.
 const MAX_GROUPS: usize = 100;
-/// The maximum number of skipped checks that are listed in `unverified`. Their messages quote topic and header names too.
+/// The maximum number of skipped checks that are listed in `unverified`. Their messages quote topic
+/// and header names too.
 const MAX_NOTES: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -23,16 +25,19 @@ pub struct MigrationReport {
     pub topics: BTreeSet<String>,
     /// The number of records whose row was found, and which were compared byte for byte.
     pub with_row: u64,
-    /// The number of records whose row was not found, so that only encodings and header names were compared.
+    /// The number of records whose row was not found, so that only encodings and header names were
+    /// compared.
     pub without_row: u64,
-    /// The number of records that were not compared, such as those without an event ID or resent by pgoutbox.
+    /// The number of records that were not compared, such as those without an event ID or resent
+    /// by pgoutbox.
     pub ignored: u64,
     /// The number of records with at least one difference.
     pub different: u64,
     pub differences: Vec<DifferenceGroup>,
     /// Checks that were skipped, with their reasons.
     pub unverified: BTreeSet<String>,
-    /// Topics outside the configuration that may be Debezium's: their records have event IDs, but match no rows.
+    /// Topics outside the configuration that may be Debezium's: their records have event IDs, but
+    /// match no rows.
     pub possible_topics: Vec<String>,
     /// Remarks for the user that do not affect the result.
     pub notes: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! Builds the Kafka record that one chosen route would produce for an outbox row, as configured or with changed settings.
+//! Builds the Kafka record that one chosen route would produce for an outbox row, as configured or
+//! with changed settings.
 //!
 //! `pgoutbox verify --migration` uses this to find the settings that reproduce Debezium's records.
 
@@ -27,8 +28,9 @@ impl<'a> Routers<'a> {
         Self { config, cache: HashMap::new() }
     }
 
-    /// Returns the record that the route builds for `row` after `changes`. Its topic is a fixed dummy name, and must not be compared.
-    /// Returns `None` if the changes are invalid or the route cannot deliver the row.
+    /// Returns the record that the route builds for `row` after `changes`. Its topic is a fixed
+    /// dummy name, and must not be compared. Returns `None` if the changes are invalid or the
+    /// route cannot deliver the row.
     pub(super) fn route(
         &mut self,
         route_index: usize,
@@ -53,7 +55,8 @@ impl<'a> Routers<'a> {
     }
 }
 
-/// Builds a router with only this route. Returns `None` if the route does not exist or the changes are invalid.
+/// Builds a router with only this route. Returns `None` if the route does not exist or the changes
+/// are invalid.
 fn single_route_router(
     config: &Config<PostgresConfig>,
     route_index: usize,

@@ -23,7 +23,8 @@ const PAGE_BYTES: usize = 4 << 20;
 /// The number of rows per table that are read to learn which topics its events go to.
 const SAMPLED_ROWS: usize = 1000;
 
-/// The maximum length of an event ID. The report prints IDs, and a longer `id` header may hold other data that must not be printed.
+/// The maximum length of an event ID. The report prints IDs, and a longer `id` header may hold
+/// other data that must not be printed.
 const MAX_ID_BYTES: usize = 255;
 
 /// This module needs no expression that identifies each row of a page.
@@ -36,7 +37,8 @@ pub(super) struct OutboxTables<'a> {
 }
 
 impl<'a> OutboxTables<'a> {
-    /// Describes the configured outbox tables. Fails if a table cannot be read or lacks a configured column.
+    /// Describes the configured outbox tables. Fails if a table cannot be read or lacks a
+    /// configured column.
     pub(super) async fn read(
         session: &'a SqlSession,
         config: &Config<PostgresConfig>,
@@ -53,7 +55,8 @@ impl<'a> OutboxTables<'a> {
         let router = Router::new(config);
         for table in &all {
             router.check_columns(&table.shape)?;
-            // The role needs the SELECT privilege, and must not be subject to row-level security. `select_fix` has the SQL for that.
+            // The role needs the SELECT privilege, and must not be subject to row-level security.
+            // `select_fix` has the SQL for that.
             if !table.may_select() {
                 let role = session.query_one("reading the role", "SELECT current_user::text", &[]);
                 let fix = table.select_fix(role.await?.get(0));
@@ -75,7 +78,8 @@ impl<'a> OutboxTables<'a> {
         Ok(page.rows.into_iter().map(|row| row.event).collect())
     }
 
-    /// Calls `on_row` with the ID and the content of each row that has one of the `ids`, which must be distinct.
+    /// Calls `on_row` with the ID and the content of each row that has one of the `ids`, which must
+    /// be distinct.
     pub(super) async fn for_each_row_with_id(
         &self,
         table: &Table,
@@ -84,9 +88,11 @@ impl<'a> OutboxTables<'a> {
     ) -> Result<(), Failure> {
         let column = escape_identifier(&table.id_column);
         while !ids.is_empty() {
-            // Sort the rows by the 1-based position of their ID in `ids`, which the page returns as `row.place`. The position is 0 if the
-            // ID is equal in SQL but spelled differently, as an uppercase UUID is, and such a row is ignored.
-            // `concat` converts the ID to text. Both sides are trimmed, because a header may hold a `char(n)` with or without its padding.
+            // Sort the rows by the 1-based position of their ID in `ids`, which the page returns as
+            // `row.place`. The position is 0 if the ID is equal in SQL but spelled
+            // differently, as an uppercase UUID is, and such a row is ignored. `concat`
+            // converts the ID to text. Both sides are trimmed, because a header may hold a
+            // `char(n)` with or without its padding.
             let trimmed = text_array(ids.iter().map(|id| id.trim_end_matches(' ')));
             let position_in_ids =
                 format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
@@ -104,7 +110,8 @@ impl<'a> OutboxTables<'a> {
                 }
             }
 
-            // If the byte limit cut the page short, continue after its last ID. Always advance by at least one.
+            // If the byte limit cut the page short, continue after its last ID. Always advance by
+            // at least one.
             let ids_done = match page.cut_at() {
                 Some(last_position) => usize::try_from(last_position).unwrap_or(1),
                 None => ids.len(),

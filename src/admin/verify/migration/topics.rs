@@ -1,7 +1,8 @@
 //! Selects the topics in which `pgoutbox verify --migration` looks for Debezium's records.
 //!
-//! A route's topic is a template, such as `outbox.${type}`, and may be rewritten by a regular expression (`rename`).
-//! Without a row, only the template's constant parts show whether a topic can be the route's.
+//! A route's topic is a template, such as `outbox.${type}`, and may be rewritten by a regular
+//! expression (`rename`). Without a row, only the template's constant parts show whether a topic
+//! can be the route's.
 
 use std::collections::BTreeSet;
 
@@ -49,21 +50,24 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Returns whether a route's topic has no constant parts, as in `${type}`. Its topics cannot be recognized by their names.
+    /// Returns whether a route's topic has no constant parts, as in `${type}`. Its topics cannot be
+    /// recognized by their names.
     pub(super) fn has_route_to_any_topic(&self) -> bool {
         self.routes().any(|(_, template)| constant_parts(template).is_empty())
     }
 
-    /// Returns whether `topic` matches a route's template. A template without constant parts does not count.
+    /// Returns whether `topic` matches a route's template. A template without constant parts does
+    /// not count.
     pub(super) fn is_configured_topic(&self, topic: &str) -> bool {
         self.routes().any(|(_, template)| {
             !constant_parts(template).is_empty() && can_produce_topic(template, topic)
         })
     }
 
-    /// Splits the cluster's topics into those that match a route or are in `topics_of_rows`, and the others. The others
-    /// are sorted by their similarity to an expected name. Kafka's internal topics and dead-letter topics are left out.
-    /// `topics_of_rows` are the topics to which outbox rows are routed.
+    /// Splits the cluster's topics into those that match a route or are in `topics_of_rows`, and
+    /// the others. The others are sorted by their similarity to an expected name. Kafka's
+    /// internal topics and dead-letter topics are left out. `topics_of_rows` are the topics to
+    /// which outbox rows are routed.
     pub(super) fn split_topics(
         &self,
         topics_of_rows: &BTreeSet<String>,
@@ -78,7 +82,8 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .partition(|name| topics_of_rows.contains(name) || self.is_configured_topic(name));
 
-        // The expected names are each template without its placeholders, the rows' topics, and Debezium's default topic prefix.
+        // The expected names are each template without its placeholders, the rows' topics, and
+        // Debezium's default topic prefix.
         let stems = self.routes().map(|(_, template)| constant_parts(template).concat());
         let expected_names =
             stems.chain(topics_of_rows.iter().cloned()).chain(["outbox.event.".to_owned()]);
@@ -101,7 +106,8 @@ pub(super) fn can_produce_topic(template: &TemplateText, topic: &str) -> bool {
         return name == topic;
     }
 
-    // A constant first or last part must be the topic's prefix or suffix, unless the name is rewritten afterwards.
+    // A constant first or last part must be the topic's prefix or suffix, unless the name is
+    // rewritten afterwards.
     let is_anchored = |part: Option<&TemplatePart>| {
         template.rename.is_none() && matches!(part, Some(TemplatePart::Literal(_)))
     };
@@ -119,7 +125,8 @@ pub(super) fn can_produce_topic(template: &TemplateText, topic: &str) -> bool {
         && (has_suffix || !is_anchored(template.parts.last()))
 }
 
-/// Returns the constant parts of the template's output, in order. With a `rename`, they come from its replacement text.
+/// Returns the constant parts of the template's output, in order. With a `rename`, they come from
+/// its replacement text.
 fn constant_parts(template: &TemplateText) -> Vec<String> {
     let parts = template.parts.iter().filter_map(|part| match part {
         TemplatePart::Literal(text) => Some(text.clone()),

@@ -1,8 +1,9 @@
-//! Keeps the metadata of a relay's parked events in memory, and loads their column values from Cassandra on demand.
+//! Keeps the metadata of a relay's parked events in memory, and loads their column values from
+//! Cassandra on demand.
 //!
-//! The store's worker and the commands use this index. Only the active instance writes parked events, so its copy stays
-//! current. A *queue* is the events of one ordering key and sink, in order. A record's
-//! `refusal` is the history of its failed deliveries.
+//! The store's worker and the commands use this index. Only the active instance writes parked
+//! events, so its copy stays current. A *queue* is the events of one ordering key and sink, in
+//! order. A record's `refusal` is the history of its failed deliveries.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -32,8 +33,9 @@ impl ParkedIndex {
         let mut records = BTreeMap::new();
         for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
             let Some(place) = record::parse_row_name(&name) else {
-                // The row cannot be ignored. Events are deleted by the whole range of names between two events that remain in the
-                // index, so a row that the index lacks would be deleted with its neighbors.
+                // The row cannot be ignored. Events are deleted by the whole range of names between
+                // two events that remain in the index, so a row that the index
+                // lacks would be deleted with its neighbors.
                 return Err(Failure::definite(format!(
                     "parked event `{name}` has an invalid name in the state table"
                 )));
@@ -61,7 +63,8 @@ impl ParkedIndex {
     /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
         let Self { partition, table, records } = self;
-        // The column `body` holds the encoded column values of an event. It is the only column of each result.
+        // The column `body` holds the encoded column values of an event. It is the only column of
+        // each result.
         let queries: Vec<_> = places
             .iter()
             .map(|place| partition.select("body", KIND, &record::row_name(*place)))
@@ -81,8 +84,8 @@ impl ParkedIndex {
         events.collect::<Option<_>>().ok_or_else(missing_event)
     }
 
-    /// Summarizes the store for the core: the queues, the totals, and the stored events that the source may redeliver.
-    /// `start` is the position at which the session's source began.
+    /// Summarizes the store for the core: the queues, the totals, and the stored events that the
+    /// source may redeliver. `start` is the position at which the session's source began.
     pub fn content(&self, start: Position) -> StoreContent {
         let mut content = StoreContent::default();
         let (schema, table) = self.table();
@@ -101,7 +104,8 @@ impl ParkedIndex {
             });
         }
 
-        // A halted event does not count as stored. It is still unsettled, and its record is only a copy for commands to show.
+        // A halted event does not count as stored. It is still unsettled, and its record is only a
+        // copy for commands to show.
         for (place, record) in self.iter().filter(|(_, record)| record.state != ParkedState::Halted)
         {
             if record.state != ParkedState::Skipped {
@@ -110,14 +114,16 @@ impl ParkedIndex {
             }
             let may_be_redelivered = Position::of_commit(place) >= start;
             if may_be_redelivered {
-                // `kept` lists the stored events that the source may read again, so that the core does not send or store them twice.
+                // `kept` lists the stored events that the source may read again, so that the core
+                // does not send or store them twice.
                 content.kept.insert((place, record.id.clone()));
             }
         }
         content
     }
 
-    /// Returns the parked events that are in the same queue as the event at `first`, from that place on.
+    /// Returns the parked events that are in the same queue as the event at `first`, from that
+    /// place on.
     pub(super) fn queue_from(&self, first: Place) -> impl Iterator<Item = (Place, &ParkedRecord)> {
         let queue = self.records.get(&first).map(|head| head.queue_id(first));
         let later = self.records.range(first..).map(|(place, record)| (*place, record));
@@ -126,7 +132,8 @@ impl ParkedIndex {
         })
     }
 
-    /// Groups the events for which `includes` holds into queues, and returns the queues sorted by their oldest event.
+    /// Groups the events for which `includes` holds into queues, and returns the queues sorted by
+    /// their oldest event.
     pub(super) fn queues(
         &self,
         includes: fn(&ParkedRecord) -> bool,
@@ -140,10 +147,11 @@ impl ParkedIndex {
         queues
     }
 
-    /// Builds the statements that delete the `removed` events. Each deletes the whole range between two remaining events.
+    /// Builds the statements that delete the `removed` events. Each deletes the whole range between
+    /// two remaining events.
     ///
-    /// A tombstone per event would eventually make the partition unreadable, whereas a wider range tombstone replaces the
-    /// narrower ones.
+    /// A tombstone per event would eventually make the partition unreadable, whereas a wider range
+    /// tombstone replaces the narrower ones.
     pub(super) fn deletions(&self, removed: &BTreeSet<Place>) -> Vec<Query> {
         let mut deletions = Vec::new();
         // Row names are hexadecimal, so "" sorts before all of them, and "z" after all of them.

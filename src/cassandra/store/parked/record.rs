@@ -1,7 +1,8 @@
 //! Converts a parked event to and from its row in `pgoutbox_state`.
 //!
-//! The row's name encodes the event's place. Its JSON document is a [`ParkedRecord`], and its *body* holds the column values
-//! of the outbox row. Records persist across releases, so their serialized names must not change.
+//! The row's name encodes the event's place. Its JSON document is a [`ParkedRecord`], and its
+//! *body* holds the column values of the outbox row. Records persist across releases, so their
+//! serialized names must not change.
 
 use std::sync::Arc;
 
@@ -31,12 +32,14 @@ pub struct ParkedRecord {
     /// The sink's name, or `None` for an event without a route.
     pub sink: Option<String>,
     pub destination: String,
-    /// The parts of the ordering key in Base64, each `None` if it is NULL. The field is `None` for an event without a key.
+    /// The parts of the ordering key in Base64, each `None` if it is NULL. The field is `None` for
+    /// an event without a key.
     key: Option<Vec<Option<String>>>,
     aggregate_id: Option<String>,
     /// The topic, partition and offset that identify the event's row in the outbox table.
     origin: Option<(String, u32, Offset)>,
-    /// The transaction ID that the event carried. Cassandra has no transactions, so its source always sets 0.
+    /// The transaction ID that the event carried. Cassandra has no transactions, so its source
+    /// always sets 0.
     xid: u32,
     /// When the application wrote the event.
     pub written_at: Timestamp,
@@ -58,7 +61,8 @@ pub struct Skip {
     pub reason: String,
 }
 
-/// The stored form of a [`Refusal`]: the latest delivery failure, and the number and times of the attempts.
+/// The stored form of a [`Refusal`]: the latest delivery failure, and the number and times of the
+/// attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct StoredRefusal {
     /// The name of the failure's class.
@@ -69,7 +73,8 @@ struct StoredRefusal {
     attempts: u32,
     first_at: Timestamp,
     last_at: Timestamp,
-    /// This is set if the event is a dead letter that has yet to reach its dead-letter destination.
+    /// This is set if the event is a dead letter that has yet to reach its dead-letter
+    /// destination.
     #[serde(skip_serializing_if = "Option::is_none")]
     letter: Option<Box<PendingDeadLetter>>,
 }
@@ -110,8 +115,8 @@ impl ParkedRecord {
 
     /// Rebuilds the event from this record and its `body`. Returns `None` if the body is malformed.
     ///
-    /// `cached_shape` holds the shape of the previous event. It is reused if the columns match, because the router has
-    /// already prepared its routes for that shape.
+    /// `cached_shape` holds the shape of the previous event. It is reused if the columns match,
+    /// because the router has already prepared its routes for that shape.
     pub(super) fn to_event(
         &self,
         table: &TableConfig,
@@ -161,14 +166,16 @@ impl ParkedRecord {
         self.key = key.map(encode);
     }
 
-    /// Records the latest delivery failure. If that makes the event a pending dead letter, it leaves its key's queue.
+    /// Records the latest delivery failure. If that makes the event a pending dead letter, it
+    /// leaves its key's queue.
     pub(super) fn record_rejection(
         &mut self,
         Refusal { failure, attempts, first_failed_at: first_at, last_failed_at: last_at, letter }: &Refusal,
     ) {
         let text = failure.to_string();
         let code = failure.error_code();
-        // The code is stored separately, and would otherwise appear twice when the failure is restored.
+        // The code is stored separately, and would otherwise appear twice when the failure is
+        // restored.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
         let class = CLASS_NAMES
@@ -186,11 +193,12 @@ impl ParkedRecord {
             letter: letter.clone(),
         });
 
-        // If `letter` is set, the event is a dead letter that must still be sent to its dead-letter destination. When that is first
-        // recorded, the event gets this destination and loses its ordering key, so that the key's later events do not wait for it.
+        // If `letter` is set, the event is a dead letter that must still be sent to its dead-letter
+        // destination. When that is first recorded, the event gets this destination and
+        // loses its ordering key, so that the key's later events do not wait for it.
         //
-        // It is the first time if the record still has its key. An event that never had a key is recognized by `attempts`, which starts
-        // again at 0 for a dead letter.
+        // It is the first time if the record still has its key. An event that never had a key is
+        // recognized by `attempts`, which starts again at 0 for a dead letter.
         let is_new_dead_letter = self.key.is_some() || *attempts == 0;
         if is_new_dead_letter && let Some(letter) = letter {
             self.key = None;
@@ -251,8 +259,8 @@ impl ParkedRecord {
         matches!(self.state, ParkedState::Parked | ParkedState::Halted)
     }
 
-    /// Returns a value that is equal for the events of one queue, which share a sink and an ordering key. An event without
-    /// a key is a queue of its own, identified by its `place`.
+    /// Returns a value that is equal for the events of one queue, which share a sink and an
+    /// ordering key. An event without a key is a queue of its own, identified by its `place`.
     pub(super) fn queue_id(&self, place: Place) -> impl Eq + std::hash::Hash + use<'_> {
         let key_or_place = self.key.as_ref().ok_or(place);
         (&self.sink, key_or_place)
@@ -261,14 +269,16 @@ impl ParkedRecord {
     /// Returns whether the filter selects this event. The caller must check the filter's table.
     /// The filter's `to` names a sink or destination, and its `cause` is an error code.
     pub(super) fn is_selected(&self, filter: &ParkedFilter) -> bool {
-        // The filter's `held` concerns only events in the relay's memory, so it does not affect a stored record.
+        // The filter's `held` concerns only events in the relay's memory, so it does not affect a
+        // stored record.
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let code = self.refusal.as_ref().and_then(|refusal| refusal.code.as_ref());
         let matches_key = |key: &String| {
             self.aggregate_id.as_ref() == Some(key) || self.key_text().as_ref() == Some(key)
         };
-        // The name can be that of a sink or a destination. It can also be the exchange or the routing key of a RabbitMQ destination,
-        // which is stored as "exchange X, routing key Y".
+        // The name can be that of a sink or a destination. It can also be the exchange or the
+        // routing key of a RabbitMQ destination, which is stored as "exchange X, routing
+        // key Y".
         let matches_destination = |name: &String| {
             self.sink.as_ref() == Some(name)
                 || self.destination == *name
@@ -294,7 +304,8 @@ pub(super) fn row_name(place: Place) -> String {
     format!("{:016x}{:08x}", place.commit_lsn.as_u64(), place.ordinal)
 }
 
-/// Decodes the result of [`row_name`]. With Cassandra, a place's commit LSN is the number of a page of rows.
+/// Decodes the result of [`row_name`]. With Cassandra, a place's commit LSN is the number of a page
+/// of rows.
 pub(super) fn parse_row_name(name: &str) -> Option<Place> {
     let (page, ordinal) = name.split_at_checked(16)?;
     let commit_lsn = Lsn::new(u64::from_str_radix(page, 16).ok()?);

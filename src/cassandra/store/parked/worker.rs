@@ -1,10 +1,13 @@
-//! Implements the relay's `store` contract for Cassandra, by running the core's jobs on parked events in order.
+//! Implements the relay's `store` contract for Cassandra, by running the core's jobs on parked
+//! events in order.
 //!
-//! Every write is a conditional batch under the lease, so it fails once another instance has taken over. Such a write is
-//! as durable as the stored progress, so no answer needs a barrier.
+//! Every write is a conditional batch under the lease, so it fails once another instance has taken
+//! over. Such a write is as durable as the stored progress, so no answer needs a barrier.
 //!
 //! A *queue* is the events of one ordering key and sink. A record is *waiting* if
-//! it is parked or halted. A place's `commit_lsn` is the number of the source's page. A `ParkedPage` is unrelated to those pages: it has consecutive events of one queue. A `Refusal` records why an event was rejected.
+//! it is parked or halted. A place's `commit_lsn` is the number of the source's page. A
+//! `ParkedPage` is unrelated to those pages: it has consecutive events of one queue. A `Refusal`
+//! records why an event was rejected.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -47,11 +50,13 @@ pub struct ParkedStore {
     abandoned: AbandonedRows,
 }
 
-/// The topics and row IDs of skipped events and dead letters. The source omits these rows if it reads them again.
+/// The topics and row IDs of skipped events and dead letters. The source omits these rows if it
+/// reads them again.
 #[derive(Clone, Debug, Default)]
 pub struct AbandonedRows(Arc<parking_lot::Mutex<HashSet<(String, RowId)>>>);
 
-/// A record to write at a place. A new event also has a body with its column values, whereas `None` keeps the stored body.
+/// A record to write at a place. A new event also has a body with its column values, whereas `None`
+/// keeps the stored body.
 type RecordWrite = (Place, ParkedRecord, Option<Bytes>);
 
 #[derive(Debug, Default)]
@@ -63,7 +68,8 @@ struct Changes {
 #[derive(Debug)]
 enum WriteError {
     NothingWritten(Failure),
-    /// Some changes may have been applied, so the index may be out of date and the session must end.
+    /// Some changes may have been applied, so the index may be out of date and the session must
+    /// end.
     EndsSession(Failure),
 }
 
@@ -75,7 +81,8 @@ impl AbandonedRows {
 }
 
 impl ParkedStore {
-    /// Reads the index, and removes the records of halted events. Those events were never settled, so the source reads them again.
+    /// Reads the index, and removes the records of halted events. Those events were never settled,
+    /// so the source reads them again.
     pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
         let state_partition = lease.lock().await.partition.clone();
         let index = ParkedIndex::read(&state_partition, table).await?;
@@ -85,16 +92,19 @@ impl ParkedStore {
         Ok(store)
     }
 
-    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page. The new session reads all rows of
-    /// those pages again, under higher page numbers. If the stored events stayed, an older row of the same key would queue behind them.
+    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page.
+    /// The new session reads all rows of those pages again, under higher page numbers. If the
+    /// stored events stayed, an older row of the same key would queue behind them.
     ///
-    /// Returns the page number at which the session starts, which is above those of all stored events.
+    /// Returns the page number at which the session starts, which is above those of all stored
+    /// events.
     pub async fn remove_unsettled_from(
         &mut self,
         page: u64,
         topics: &[String],
     ) -> Result<u64, Failure> {
-        // A record's `origin` is the topic and the ID of its outbox row. Rows of other topics are not read again, so their events stay.
+        // A record's `origin` is the topic and the ID of its outbox row. Rows of other topics are
+        // not read again, so their events stay.
         let is_read_again = |record: &ParkedRecord| {
             record.origin().is_some_and(|(topic, _)| topics.contains(&topic))
         };
@@ -135,7 +145,8 @@ impl ParkedStore {
         self.abandoned.clone()
     }
 
-    /// Spawns the worker, and returns its handle and a summary of the store. `start` is where the session's source begins.
+    /// Spawns the worker, and returns its handle and a summary of the store. `start` is where the
+    /// session's source begins.
     pub fn start(self, start: Position) -> (Store, StoreContent) {
         let content = self.index.content(start);
         (Store::spawn(|jobs, answers| self.run(start, jobs, answers)), content)
@@ -189,8 +200,9 @@ impl ParkedStore {
         }
     }
 
-    /// Stores events, or updates those that are already stored. The outcome's `missing` lists the events that were not stored:
-    /// each oversized event, and the later events of its queue, which must not overtake it.
+    /// Stores events, or updates those that are already stored. The outcome's `missing` lists the
+    /// events that were not stored: each oversized event, and the later events of its queue,
+    /// which must not overtake it.
     async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkOutcome, WriteError> {
         let mut changes = Changes::default();
         let mut missing = Vec::<&ParkedEvent>::new();
@@ -234,8 +246,8 @@ impl ParkedStore {
         })
     }
 
-    /// Loads up to `limit` events from each queue that starts at one of `queue_heads`. The remaining queues are left out
-    /// once [`MAX_LOAD_BYTES`] is reached.
+    /// Loads up to `limit` events from each queue that starts at one of `queue_heads`. The
+    /// remaining queues are left out once [`MAX_LOAD_BYTES`] is reached.
     async fn load(&self, queue_heads: &[Place], limit: usize) -> Result<Vec<ParkedPage>, Failure> {
         let mut pages = Vec::new();
         let mut bytes = 0;
@@ -260,15 +272,17 @@ impl ParkedStore {
         Ok(pages.into_iter().map(page).collect())
     }
 
-    /// Deletes the delivered events at `places`. Those in `dead` were permanently rejected, and stay as dead letters.
+    /// Deletes the delivered events at `places`. Those in `dead` were permanently rejected, and
+    /// stay as dead letters.
     async fn remove(
         &mut self,
         places: &[Place],
         dead: &[(Place, Refusal)],
     ) -> Result<(), WriteError> {
         let written = dead.iter().filter_map(|(place, refusal)| {
-            // `refusal.letter` is set if the event must still be sent to a dead-letter destination, so the event stays parked until then.
-            // Otherwise it becomes `Dead`, which keeps it in the store without further retries.
+            // `refusal.letter` is set if the event must still be sent to a dead-letter destination,
+            // so the event stays parked until then. Otherwise it becomes `Dead`, which
+            // keeps it in the store without further retries.
             let new_state = if refusal.letter.is_none() { Some(ParkedState::Dead) } else { None };
             self.prepare_rejection(*place, refusal, new_state)
         });
@@ -280,8 +294,8 @@ impl ParkedStore {
         self.write(Changes { written: written.collect(), removed }).await
     }
 
-    /// Applies an operator's request. A skip returns the places of the newly skipped events, and a retry returns the first
-    /// place of each queue to retry. Other requests change nothing.
+    /// Applies an operator's request. A skip returns the places of the newly skipped events, and a
+    /// retry returns the first place of each queue to retry. Other requests change nothing.
     async fn apply_request(&mut self, request: ParkedRequest) -> Result<Vec<Place>, WriteError> {
         let (filter, skip) = match request {
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
@@ -320,7 +334,8 @@ impl ParkedStore {
             return Ok(places);
         }
 
-        // A retry applies to every queue that contains a selected event, and starts at the head of that queue.
+        // A retry applies to every queue that contains a selected event, and starts at the head of
+        // that queue.
         let selected: HashSet<Place> =
             self.index.selected(&filter).map(|(place, _)| place).collect();
         let queues = self.index.queues(ParkedRecord::is_waiting).into_iter();
@@ -343,7 +358,8 @@ impl ParkedStore {
             .map_err(WriteError::into_failure)
     }
 
-    /// Prepares the write that records a rejection, and `new_state` if given. Returns `None` unless the event is waiting.
+    /// Prepares the write that records a rejection, and `new_state` if given. Returns `None` unless
+    /// the event is waiting.
     fn prepare_rejection(
         &self,
         place: Place,
@@ -359,7 +375,8 @@ impl ParkedStore {
         })
     }
 
-    /// Applies `change` to a copy of the record at `place`, and returns it for writing. Returns `None` if there is no record.
+    /// Applies `change` to a copy of the record at `place`, and returns it for writing. Returns
+    /// `None` if there is no record.
     fn prepare_update(
         &self,
         place: Place,
@@ -370,8 +387,9 @@ impl ParkedStore {
         Some((place, record, None))
     }
 
-    /// Writes the changes to Cassandra, retrying transient failures, and then applies them to the index. Deletions come last
-    /// and in order, so a partial write removes no later event of a queue before an earlier one.
+    /// Writes the changes to Cassandra, retrying transient failures, and then applies them to the
+    /// index. Deletions come last and in order, so a partial write removes no later event of a
+    /// queue before an earlier one.
     async fn write(&mut self, Changes { written, removed }: Changes) -> Result<(), WriteError> {
         // `KIND` is the value of the state table's `kind` column for parked events.
         let put = |(place, record, body): &RecordWrite| {
@@ -389,8 +407,10 @@ impl ParkedStore {
             let mut failures = 0;
             loop {
                 let mut lease = self.lease.lock().await;
-                // The lease holds one pending batch: `queue` sets it, and `flush` sends it and keeps it until its outcome is known. So
-                // first flush any earlier batch, and then queue this one. It is queued only once, because a retry's flush sends it again.
+                // The lease holds one pending batch: `queue` sets it, and `flush` sends it and
+                // keeps it until its outcome is known. So first flush any earlier
+                // batch, and then queue this one. It is queued only once, because a retry's flush
+                // sends it again.
                 let mut result = lease.flush().await;
                 if result.is_ok()
                     && let Some(batch) = unqueued_batch.take()
@@ -445,7 +465,8 @@ fn to_answer<T>(
     }
 }
 
-/// Takes up to `limit` places, and adds their events' sizes to `bytes`. It stops once that reaches [`MAX_LOAD_BYTES`].
+/// Takes up to `limit` places, and adds their events' sizes to `bytes`. It stops once that reaches
+/// [`MAX_LOAD_BYTES`].
 fn take_within_limits<'a>(
     records: &mut impl Iterator<Item = (Place, &'a ParkedRecord)>,
     limit: usize,

@@ -1,4 +1,5 @@
-//! Tests when requests share a connection, against an HTTPS server that answers with the number of the connection.
+//! Tests when requests share a connection, against an HTTPS server that answers with the number of
+//! the connection.
 
 use std::sync::Arc;
 use std::{fs, io};

@@ -1,4 +1,5 @@
-//! Translates a JDBC URL into libpq's keys and values. Each parameter keeps the meaning that it has in the pgjdbc driver.
+//! Translates a JDBC URL into libpq's keys and values. Each parameter keeps the meaning that it has
+//! in the pgjdbc driver.
 
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs, effective_value, take_value};
@@ -15,7 +16,8 @@ const RENAMED: [(&str, &str); 7] = [
     ("targetServerType", "target_session_attrs"),
 ];
 
-/// These parameters only tune pgjdbc. They affect neither the server that is reached nor the connection's security.
+/// These parameters only tune pgjdbc. They affect neither the server that is reached nor the
+/// connection's security.
 const IGNORED: &str = "\
     assumeMinServerVersion autosave binaryTransfer cancelSignalTimeout characterEncoding currentSchema \
     defaultRowFetchSize hostRecheckSeconds loadBalanceHosts loggerFile loggerLevel loginTimeout \
@@ -55,7 +57,8 @@ fn is_ignored(key: &str) -> bool {
     IGNORED.split_whitespace().any(|it| it == key)
 }
 
-/// Translates a pgjdbc parameter into libpq's key and value. Returns `None` if the parameter is ignored.
+/// Translates a pgjdbc parameter into libpq's key and value. Returns `None` if the parameter is
+/// ignored.
 fn to_libpq_pair((key, value): (String, String)) -> Option<(String, String)> {
     let Some((_, key)) = RENAMED.iter().find(|(name, _)| *name == key) else {
         return (!is_ignored(&key)).then_some((key, value));
@@ -70,8 +73,8 @@ fn to_libpq_pair((key, value): (String, String)) -> Option<(String, String)> {
     Some(((*key).to_owned(), value.to_owned()))
 }
 
-/// Removes `ssl` and `sslfactory` from `pairs`, and returns the equivalent `sslmode`, or `None` for the default. Unlike libpq,
-/// pgjdbc reads `ssl=true` as `verify-full`.
+/// Removes `ssl` and `sslfactory` from `pairs`, and returns the equivalent `sslmode`, or `None` for
+/// the default. Unlike libpq, pgjdbc reads `ssl=true` as `verify-full`.
 fn take_ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
     let is_ssl_on = match take_value(pairs, "ssl").map(|it| it.to_ascii_lowercase()).as_deref() {
         None | Some("false") => false,

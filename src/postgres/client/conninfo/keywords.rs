@@ -2,8 +2,8 @@
 
 use super::{ConninfoError, Pairs};
 
-/// Parses `key=value` pairs that are separated by whitespace. Spaces may surround the `=`. A value that contains spaces must
-/// be in single quotes, and a backslash escapes the next character.
+/// Parses `key=value` pairs that are separated by whitespace. Spaces may surround the `=`. A value
+/// that contains spaces must be in single quotes, and a backslash escapes the next character.
 pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     let mut pairs = Vec::new();
     let mut rest = text.trim_start();
@@ -20,7 +20,8 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// Parses the value at the start of `text`. Returns it without quotes and escapes, together with the remaining text.
+/// Parses the value at the start of `text`. Returns it without quotes and escapes, together with
+/// the remaining text.
 fn parse_value(text: &str) -> Result<(String, &str), ConninfoError> {
     let (quoted, body) = match text.strip_prefix('\'') {
         Some(body) => (true, body),

@@ -1,5 +1,5 @@
-//! Translates a .NET connection string, such as `Host=db;Username=relay`, into libpq's keys and values. Each keyword keeps
-//! the meaning that it has in version 8 of the Npgsql driver.
+//! Translates a .NET connection string, such as `Host=db;Username=relay`, into libpq's keys and
+//! values. Each keyword keeps the meaning that it has in version 8 of the Npgsql driver.
 
 use std::net::Ipv6Addr;
 
@@ -7,8 +7,8 @@ use super::{
     ConninfoError, Pairs, effective_value, is_secret, looks_like_parameter_name, take_value, url,
 };
 
-/// Each entry has the space-separated synonyms of an Npgsql keyword, in normalized form, and then libpq's key. `trust` is not
-/// a libpq key: [`parse_pairs`] turns it into an `sslmode`.
+/// Each entry has the space-separated synonyms of an Npgsql keyword, in normalized form, and then
+/// libpq's key. `trust` is not a libpq key: [`parse_pairs`] turns it into an `sslmode`.
 const KEYWORDS: [(&str, &str); 21] = [
     ("host server", "host"),
     ("port", "port"),
@@ -33,7 +33,8 @@ const KEYWORDS: [(&str, &str); 21] = [
     ("requireauth", "require_auth"),
 ];
 
-/// These keywords only tune Npgsql. They affect neither the server that is reached nor the connection's security.
+/// These keywords only tune Npgsql. They affect neither the server that is reached nor the
+/// connection's security.
 const IGNORED: &str = "\
     arraynullabilitymode autoprepareminusages cancellationtimeout commandtimeout connectionidlelifetime \
     connectionlifetime connectionpruninginterval efadmindatabase eftemplatedatabase encoding enlist \
@@ -43,7 +44,8 @@ const IGNORED: &str = "\
     searchpath servercompatibilitymode socketreceivebuffersize socketsendbuffersize tcpkeepalive \
     tcpkeepaliveinterval tcpkeepalivetime timezone writebuffersize";
 
-/// The keywords of security features that the relay lacks, each with its error message. They are accepted only if off.
+/// The keywords of security features that the relay lacks, each with its error message. They are
+/// accepted only if off.
 const UNSUPPORTED: [(&str, &str); 2] = [
     ("integratedsecurity", "`Integrated Security` is not supported; use a password or certificate"),
     (
@@ -52,9 +54,11 @@ const UNSUPPORTED: [(&str, &str); 2] = [
     ),
 ];
 
-/// Returns whether `text` looks like a .NET connection string: it has semicolon-separated entries, and one names the host.
+/// Returns whether `text` looks like a .NET connection string: it has semicolon-separated entries,
+/// and one names the host.
 pub(super) fn has_host_entry(text: &str) -> bool {
-    // A value with another `=`, as in `host=h password=a;b`, indicates libpq's space-separated form.
+    // A value with another `=`, as in `host=h password=a;b`, indicates libpq's space-separated
+    // form.
     let is_host = |(keyword, value): (&str, &str)| {
         libpq_key(&normalize(keyword)) == Some("host") && !value.contains('=')
     };
@@ -78,7 +82,8 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
                 return Err(ConninfoError::UnsupportedValue(message));
             }
         } else if !IGNORED.split_whitespace().any(|it| it == name) {
-            // The unknown keyword must not be printed if it may be the rest of a password with an unquoted semicolon.
+            // The unknown keyword must not be printed if it may be the rest of a password with an
+            // unquoted semicolon.
             if follows_secret || !looks_like_parameter_name(keyword) {
                 return Err(ConninfoError::MalformedDotnetEntry);
             }
@@ -87,8 +92,9 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
         follows_secret = libpq_key(&name).is_some_and(is_secret);
     }
 
-    // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the certificate. The relay verifies it
-    // too, so that a string which was written for an older version does not become less secure.
+    // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the
+    // certificate. The relay verifies it too, so that a string which was written for an older
+    // version does not become less secure.
     let wants_verification = take_value(&mut pairs, "trust").is_some_and(|it| is_false(&it));
     if wants_verification && effective_value(&pairs, "sslmode") == Some("require") {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
@@ -111,8 +117,8 @@ fn is_false(value: &str) -> bool {
     ["false", "no"].iter().any(|it| it.eq_ignore_ascii_case(value))
 }
 
-/// Converts the value of `key` to libpq's spelling, such as `VerifyFull` to `verify-full`. Npgsql's enumerations are in
-/// PascalCase, and case-insensitive.
+/// Converts the value of `key` to libpq's spelling, such as `VerifyFull` to `verify-full`. Npgsql's
+/// enumerations are in PascalCase, and case-insensitive.
 fn libpq_value(key: &str, value: &str) -> String {
     let lower = value.to_ascii_lowercase();
     match key {
@@ -126,7 +132,8 @@ fn libpq_value(key: &str, value: &str) -> String {
     }
 }
 
-/// Splits a host list such as `a:1,b` into libpq's `host` and `port` lists. A host's own port overrides `Port`.
+/// Splits a host list such as `a:1,b` into libpq's `host` and `port` lists. A host's own port
+/// overrides `Port`.
 fn split_host_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     let Some(hosts) = take_value(&mut pairs, "host") else { return Ok(pairs) };
     // The colons of a bare IPv6 address do not introduce a port.
@@ -148,7 +155,8 @@ fn split_host_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// Splits `text` into keywords and values. In ADO.NET's syntax, semicolons separate them, and surrounding spaces are ignored.
+/// Splits `text` into keywords and values. In ADO.NET's syntax, semicolons separate them, and
+/// surrounding spaces are ignored.
 fn parse_entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     let mut entries = Vec::new();
     let mut rest = text;
@@ -164,14 +172,16 @@ fn parse_entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     }
 }
 
-/// Parses the value at the start of `text`. Returns it without its quotes, together with the remaining text.
+/// Parses the value at the start of `text`. Returns it without its quotes, together with the
+/// remaining text.
 fn parse_value(text: &str) -> Result<(String, &str), ConninfoError> {
     let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         let (value, tail) = text.split_once(';').unwrap_or((text, ""));
         return Ok((value.trim_end().to_owned(), tail));
     };
 
-    // A quote inside a quoted value is doubled. `"a""b"` is thus read as two quoted parts, which are joined with a quote.
+    // A quote inside a quoted value is doubled. `"a""b"` is thus read as two quoted parts, which
+    // are joined with a quote.
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(body) = rest.strip_prefix(quote) {

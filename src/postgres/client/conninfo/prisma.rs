@@ -1,9 +1,10 @@
-//! Translates the parameters that the Prisma ORM adds to a PostgreSQL URL, so that the relay can use an application's URL.
+//! Translates the parameters that the Prisma ORM adds to a PostgreSQL URL, so that the relay can
+//! use an application's URL.
 
 use super::{ConninfoError, Pairs, effective_value, take_value};
 
-/// These parameters only configure Prisma's pool and queries. `schema` does not matter, because the relay always qualifies
-/// its table names.
+/// These parameters only configure Prisma's pool and queries. `schema` does not matter, because the
+/// relay always qualifies its table names.
 const IGNORED: &str = "\
     connection_limit max_connection_lifetime max_idle_connection_lifetime pgbouncer pool_timeout schema \
     socket_timeout statement_cache_size";
@@ -17,7 +18,8 @@ fn is_ignored(key: &str) -> bool {
     IGNORED.split_whitespace().any(|it| it == key)
 }
 
-/// Replaces Prisma's parameters with libpq's equivalents. If `pairs` has none of them, it is returned unchanged.
+/// Replaces Prisma's parameters with libpq's equivalents. If `pairs` has none of them, it is
+/// returned unchanged.
 pub(super) fn to_libpq_pairs(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     if !pairs.iter().any(|(key, _)| is_parameter(key)) {
         return Ok(pairs);
@@ -30,8 +32,9 @@ pub(super) fn to_libpq_pairs(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     }
     pairs.retain(|(key, _)| !is_ignored(key));
 
-    // `sslcert` means the server's CA to Prisma, but the client's certificate to libpq. If the URL also has libpq's `sslkey` or
-    // `sslrootcert`, libpq's meaning applies. Otherwise the value moves to `sslrootcert`.
+    // `sslcert` means the server's CA to Prisma, but the client's certificate to libpq. If the URL
+    // also has libpq's `sslkey` or `sslrootcert`, libpq's meaning applies. Otherwise the value
+    // moves to `sslrootcert`.
     let has_libpq_certificate_keys =
         ["sslkey", "sslrootcert"].iter().any(|key| effective_value(&pairs, key).is_some());
     let ca_file = if has_libpq_certificate_keys { None } else { take_value(&mut pairs, "sslcert") };

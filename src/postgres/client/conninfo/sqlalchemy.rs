@@ -1,4 +1,5 @@
-//! Translates a SQLAlchemy URL, which starts with `postgresql+DRIVER://`, into libpq's keys and values.
+//! Translates a SQLAlchemy URL, which starts with `postgresql+DRIVER://`, into libpq's keys and
+//! values.
 
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs};
@@ -37,13 +38,13 @@ pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     with_hosts(pairs, &hosts)
 }
 
-/// Adds the query's `host` values to `pairs`, as libpq's `host` and `port` lists. SQLAlchemy writes several servers as
-/// `host=a:5432&host=b:5433`.
+/// Adds the query's `host` values to `pairs`, as libpq's `host` and `port` lists. SQLAlchemy writes
+/// several servers as `host=a:5432&host=b:5433`.
 fn with_hosts(mut pairs: Pairs, hosts: &[String]) -> Result<Pairs, ConninfoError> {
     match hosts {
         [] => {}
-        // Only `name:port` has a port to split off. A plain name has no colon, an IPv6 address has several, and a socket path starts with
-        // `/`.
+        // Only `name:port` has a port to split off. A plain name has no colon, an IPv6 address has
+        // several, and a socket path starts with `/`.
         [host] if host.matches(':').count() != 1 || host.starts_with('/') => {
             pairs.push(("host".to_owned(), host.clone()));
         }

@@ -100,7 +100,8 @@ fn settings(text: &str) -> Settings {
         .unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// Asserts for each case that another driver's string gives the same settings as the libpq string beside it.
+/// Asserts for each case that another driver's string gives the same settings as the libpq string
+/// beside it.
 #[track_caller]
 fn assert_equivalent(cases: &[(&str, &str)]) {
     for (text, libpq) in cases {
@@ -131,7 +132,8 @@ fn jdbc_urls_are_translated() {
 
 #[test]
 fn jdbc_tls_settings_are_not_weakened() {
-    // Unlike libpq, the JDBC driver verifies the server with `ssl=true`. Its `DefaultJavaSSLFactory` does so even with `sslmode=require`.
+    // Unlike libpq, the JDBC driver verifies the server with `ssl=true`. Its
+    // `DefaultJavaSSLFactory` does so even with `sslmode=require`.
     assert_ssl_modes(
         "jdbc:postgresql://h/d?user=u&",
         &[
@@ -170,8 +172,9 @@ fn sqlalchemy_urls_are_translated() {
 
 #[test]
 fn prisma_parameters_are_translated() {
-    // `schema` is one of Prisma's own parameters. To Prisma, `sslcert` is the server's CA, so it becomes `sslrootcert`. Together with
-    // `sslkey`, it keeps libpq's meaning, the client's certificate.
+    // `schema` is one of Prisma's own parameters. To Prisma, `sslcert` is the server's CA, so it
+    // becomes `sslrootcert`. Together with `sslkey`, it keeps libpq's meaning, the client's
+    // certificate.
     assert_equivalent(&[
         ("postgresql://u@h/d?schema=public&connection_limit=5&pool_timeout=2", "postgres://u@h/d"),
         (

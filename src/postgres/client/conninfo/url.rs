@@ -1,5 +1,5 @@
-//! Parses libpq's URL form of a connection string, `postgres://user@host/db?key=value`. The parsers for other drivers'
-//! formats reuse its parts.
+//! Parses libpq's URL form of a connection string, `postgres://user@host/db?key=value`. The parsers
+//! for other drivers' formats reuse its parts.
 
 use super::{ConninfoError, Pairs, prisma};
 use crate::config::percent_decode;
@@ -7,7 +7,8 @@ use crate::postgres::client::settings::is_libpq_key;
 
 /// A URL without its scheme.
 pub(super) struct Url<'a> {
-    /// The decoded user, password, hosts, ports and database, under libpq's keys. Empty ones are left out.
+    /// The decoded user, password, hosts, ports and database, under libpq's keys. Empty ones are
+    /// left out.
     pub(super) pairs: Pairs,
     /// The `key=value` parameters of the query, still percent-encoded.
     pub(super) query: Vec<&'a str>,
@@ -16,8 +17,9 @@ pub(super) struct Url<'a> {
 impl<'a> Url<'a> {
     /// Splits `rest`, the part of a URL after `://`, into its components.
     ///
-    /// An `@` after the host suggests a password with an unescaped `/` or `?`, and is an error. It is allowed only in the query,
-    /// as in `?user=me@corp`, and only if every parameter there satisfies `is_known_key`.
+    /// An `@` after the host suggests a password with an unescaped `/` or `?`, and is an error. It
+    /// is allowed only in the query, as in `?user=me@corp`, and only if every parameter there
+    /// satisfies `is_known_key`.
     pub(super) fn split(
         rest: &'a str,
         is_known_key: impl Fn(&str) -> bool,
@@ -44,7 +46,8 @@ impl<'a> Url<'a> {
     }
 }
 
-/// Parses `rest`, the part of the URL after `://`. The extra parameters of the Prisma ORM are translated too.
+/// Parses `rest`, the part of the URL after `://`. The extra parameters of the Prisma ORM are
+/// translated too.
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     let Url { mut pairs, query } = Url::split(rest, is_known_parameter)?;
     for parameter in query {
@@ -69,7 +72,8 @@ fn decode_nonempty(key: &str, value: &str) -> Result<Option<(String, String)>, C
     Ok(if value.is_empty() { None } else { Some((key.to_owned(), percent_decode(value)?)) })
 }
 
-/// Converts a list such as `a:1,b:2` to `host=a,b` and `port=1,2`. `port` is left out if no server has one.
+/// Converts a list such as `a:1,b:2` to `host=a,b` and `port=1,2`. `port` is left out if no server
+/// has one.
 pub(super) fn parse_host_list(list: &str) -> Result<Pairs, ConninfoError> {
     let servers = list.split(',').map(host_and_port).collect::<Result<Vec<_>, _>>()?;
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
@@ -80,8 +84,9 @@ pub(super) fn parse_host_list(list: &str) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. A later pair overrides an earlier one, so that could weaken a
-/// preceding `sslmode=verify-ca` or `verify-full`. Unlike libpq, this function then repeats the stricter mode instead.
+/// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. A later pair overrides an
+/// earlier one, so that could weaken a preceding `sslmode=verify-ca` or `verify-full`. Unlike
+/// libpq, this function then repeats the stricter mode instead.
 fn translate_ssl_true(pairs: Pairs) -> Pairs {
     let mut mode = "require".to_owned();
     let translate = |(key, value): (String, String)| match (&*key, &*value) {
@@ -95,7 +100,8 @@ fn translate_ssl_true(pairs: Pairs) -> Pairs {
     pairs.into_iter().map(translate).collect()
 }
 
-/// Splits `host:port` or `[::1]:port` into the host and the port. A missing part is returned as an empty string.
+/// Splits `host:port` or `[::1]:port` into the host and the port. A missing part is returned as an
+/// empty string.
 pub(super) fn host_and_port(text: &str) -> Result<(&str, &str), ConninfoError> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or(ConninfoError::UnclosedBracket)?;

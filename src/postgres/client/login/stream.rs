@@ -1,8 +1,10 @@
-//! Provides the stream that `login` hands to tokio-postgres after negotiating TLS. It enforces libpq's `require_auth`.
+//! Provides the stream that `login` hands to tokio-postgres after negotiating TLS. It enforces
+//! libpq's `require_auth`.
 //!
-//! tokio-postgres answers any authentication request, and has no way to restrict the methods. It accepts only such a request
-//! or an error as the server's first message. The stream therefore inspects that message, and fails the read before
-//! tokio-postgres has received all of a forbidden request.
+//! tokio-postgres answers any authentication request, and has no way to restrict the methods. It
+//! accepts only such a request or an error as the server's first message. The stream therefore
+//! inspects that message, and fails the read before tokio-postgres has received all of a forbidden
+//! request.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -19,7 +21,8 @@ use tokio_util::either::Either;
 use crate::postgres::client::settings::{AuthMethod, AuthMethods};
 use crate::postgres::client::tls;
 
-/// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code for the method.
+/// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code
+/// for the method.
 const AUTH_HEADER_BYTES: usize = 9;
 
 pub(super) type SqlSocket = Either<TcpStream, UnixStream>;
@@ -38,8 +41,8 @@ impl SqlStream {
         Self { transport, allowed, auth_header: Vec::new() }
     }
 
-    /// Adds newly received bytes to the header. Fails if that completes a request for a forbidden method, with an I/O error
-    /// that wraps a `Failure`.
+    /// Adds newly received bytes to the header. Fails if that completes a request for a forbidden
+    /// method, with an I/O error that wraps a `Failure`.
     fn check_auth_request(&mut self, received: &[u8]) -> io::Result<()> {
         self.auth_header.extend(received.iter().take(AUTH_HEADER_BYTES - self.auth_header.len()));
         let method = match *self.auth_header {
@@ -95,8 +98,8 @@ impl TlsStream for SqlStream {
     }
 }
 
-/// A TLS connector that returns the already negotiated stream unchanged. It exists because tokio-postgres takes a channel
-/// binding only from a stream that a `TlsConnect` has returned.
+/// A TLS connector that returns the already negotiated stream unchanged. It exists because
+/// tokio-postgres takes a channel binding only from a stream that a `TlsConnect` has returned.
 pub(super) struct NoopTlsConnector;
 
 impl TlsConnect<SqlStream> for NoopTlsConnector {
@@ -119,7 +122,8 @@ mod tests {
         let allowed = AuthMethods::ALL.without(AuthMethod::Password);
         let unix_socket_without_tls = Either::Left(Either::Right(ours));
         let mut stream = SqlStream::new(unix_socket_without_tls, allowed);
-        // These are the first 8 bytes of an authentication request. The ninth, which follows below, is the code 3 for a cleartext password.
+        // These are the first 8 bytes of an authentication request. The ninth, which follows below,
+        // is the code 3 for a cleartext password.
         for piece in b"R\0\0\0\x08\0\0\0".chunks(3) {
             stream.check_auth_request(piece).unwrap();
         }

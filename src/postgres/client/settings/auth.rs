@@ -1,5 +1,5 @@
-//! Implements libpq's `require_auth`, which restricts the authentication methods that a server may request. A login checks the
-//! server's request against it before sending any credentials.
+//! Implements libpq's `require_auth`, which restricts the authentication methods that a server may
+//! request. A login checks the server's request against it before sending any credentials.
 
 use crate::primitives::failure::Failure;
 
@@ -23,14 +23,16 @@ pub struct AuthMethods([bool; NAMES.len()]);
 impl AuthMethods {
     pub const ALL: Self = Self([true; NAMES.len()]);
 
-    /// Parses a comma-separated list of the allowed methods, or of the forbidden ones with a `!` before each.
+    /// Parses a comma-separated list of the allowed methods, or of the forbidden ones with a `!`
+    /// before each.
     pub(super) fn parse(list: &str) -> Result<Self, Failure> {
         let is_negated = list.starts_with('!');
         let prefix = if is_negated { "!" } else { "" };
         let listed =
             NAMES.map(|name| list.split(',').any(|entry| entry.strip_prefix(prefix) == Some(name)));
 
-        // An entry is not counted if it is unknown, repeated, or breaks the rule that either all entries or none have a `!`.
+        // An entry is not counted if it is unknown, repeated, or breaks the rule that either all
+        // entries or none have a `!`.
         let recognized_count = listed.iter().filter(|is_listed| **is_listed).count();
         if recognized_count != list.split(',').count() {
             return Err(Failure::configuration(format!(
@@ -50,7 +52,8 @@ impl AuthMethods {
         self
     }
 
-    /// Fails if the `method` that the server requests is forbidden. Call this before answering the request.
+    /// Fails if the `method` that the server requests is forbidden. Call this before answering the
+    /// request.
     pub fn check(self, method: AuthMethod) -> Result<(), Failure> {
         if self.0.get(method as usize) == Some(&true) {
             return Ok(());
@@ -67,7 +70,8 @@ impl AuthMethods {
         ))
     }
 
-    /// Formats the set as a value of `require_auth`. Returns `None` for the default, which allows all methods.
+    /// Formats the set as a value of `require_auth`. Returns `None` for the default, which allows
+    /// all methods.
     pub(super) fn non_default_value(self) -> Option<String> {
         let allowed = NAMES.into_iter().zip(self.0).filter(|(_, is_allowed)| *is_allowed);
         let allowed: Vec<_> = allowed.map(|(name, _)| name).collect();

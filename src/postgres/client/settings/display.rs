@@ -1,4 +1,5 @@
-//! Formats connection settings as a URL, or in a short form for messages. Neither contains a password.
+//! Formats connection settings as a URL, or in a short form for messages. Neither contains a
+//! password.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
@@ -21,7 +22,8 @@ impl Settings {
         self.servers().map(|(_, port)| port.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns a URL that parses to the same settings, except for the passwords. Parameters with default values are left out.
+    /// Returns a URL that parses to the same settings, except for the passwords. Parameters with
+    /// default values are left out.
     pub fn url(&self) -> String {
         // If any server is a Unix socket, all hosts go into the query.
         let has_socket = self.servers().any(|(host, _)| matches!(host, Host::Unix(_)));
@@ -72,7 +74,8 @@ fn percent_encode_path(path: &Path) -> String {
 }
 
 impl Encryption {
-    /// Returns the key and percent-encoded value of each TLS parameter that differs from its default, except `sslpassword`.
+    /// Returns the key and percent-encoded value of each TLS parameter that differs from its
+    /// default, except `sslpassword`.
     fn non_default_parameters(&self) -> Vec<(&'static str, String)> {
         let mut parameters = Vec::new();
         if self.mode != SslMode::Prefer {
@@ -128,7 +131,8 @@ impl fmt::Display for Settings {
 }
 
 impl Host {
-    /// Returns whether this is a loopback address or a Unix socket, whose traffic cannot be intercepted on the network.
+    /// Returns whether this is a loopback address or a Unix socket, whose traffic cannot be
+    /// intercepted on the network.
     pub fn is_local(&self) -> bool {
         match self {
             Self::Tcp(host) => {

@@ -1,7 +1,8 @@
-//! Finds the libpq environment variables that the relay cannot honor, so that `Settings` can ignore them with a warning.
+//! Finds the libpq environment variables that the relay cannot honor, so that `Settings` can ignore
+//! them with a warning.
 //!
-//! They may be meant for other PostgreSQL clients, and releases before 0.3.0 ignored them all, so they must not prevent a
-//! start. In a connection string, the same value is an error.
+//! They may be meant for other PostgreSQL clients, and releases before 0.3.0 ignored them all, so
+//! they must not prevent a start. In a connection string, the same value is an error.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,8 +25,9 @@ const IGNORABLE_KEYS: [&str; 10] = [
     "sslsni",
 ];
 
-/// Returns the names of the variables to ignore, each with its warning. `values` has the value that each connection key would
-/// have if no variable were ignored, and `environment` looks up a variable.
+/// Returns the names of the variables to ignore, each with its warning. `values` has the value that
+/// each connection key would have if no variable were ignored, and `environment` looks up a
+/// variable.
 pub(super) fn unusable_variables(
     values: &BTreeMap<String, String>,
     environment: &dyn Fn(&str) -> Option<String>,
@@ -35,7 +37,8 @@ pub(super) fn unusable_variables(
     for key in IGNORABLE_KEYS {
         let Some(name) = defaults::variable_for_key(key) else { continue };
         let Some(text) = environment(name) else { continue };
-        // A variable does not matter if the connection string or the service file overrides it with another value.
+        // A variable does not matter if the connection string or the service file overrides it with
+        // another value.
         let is_in_effect = value(key) == Some(text.as_str());
         if !is_in_effect {
             continue;
@@ -62,7 +65,8 @@ fn check_value(key: &str, text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Fails if `text`, the value of `key`, names a missing path or conflicts with the other settings, which `value` looks up.
+/// Fails if `text`, the value of `key`, names a missing path or conflicts with the other settings,
+/// which `value` looks up.
 fn check_conflicts<'a>(
     key: &str,
     text: &str,
@@ -77,7 +81,8 @@ fn check_conflicts<'a>(
             "a certificate revocation list requires a CA file"
         }
         "sslcrl" | "sslcrldir" if !Path::new(text).exists() => "the path does not exist",
-        // `sslrootcert=system` changes the default mode from `prefer` to `verify-full`, which never falls back to plaintext.
+        // `sslrootcert=system` changes the default mode from `prefer` to `verify-full`, which never
+        // falls back to plaintext.
         "ssl_max_protocol_version" if is_version(Some(text), "TLSv1.2") => {
             if is_version(value("ssl_min_protocol_version"), "TLSv1.3") {
                 "it is below `ssl_min_protocol_version`"
@@ -96,7 +101,8 @@ fn check_conflicts<'a>(
 mod tests {
     use super::super::Settings;
 
-    /// Parses a connection string that ends in `parameters`, with only the variable `name` set. Returns `None` if it is rejected.
+    /// Parses a connection string that ends in `parameters`, with only the variable `name` set.
+    /// Returns `None` if it is rejected.
     fn parse_with_variable(parameters: &str, name: &str, value: &str) -> Option<Settings> {
         let environment = |requested: &str| (requested == name).then(|| value.to_owned());
         let password = None;

@@ -1,4 +1,5 @@
-//! Parses libpq's TCP keepalive parameters, and applies them to a socket so that a connection notices a dead server.
+//! Parses libpq's TCP keepalive parameters, and applies them to a socket so that a connection
+//! notices a dead server.
 
 use std::io;
 use std::time::Duration;
@@ -7,7 +8,8 @@ use socket2::{Socket, TcpKeepalive};
 
 use crate::primitives::failure::Failure;
 
-/// The parameters and their defaults, with which a dead peer is noticed after about half a minute instead of after hours.
+/// The parameters and their defaults, with which a dead peer is noticed after about half a minute
+/// instead of after hours.
 const DEFAULTS: [(&str, u32); 5] = [
     ("keepalives", 1),
     ("keepalives_idle", 15),
@@ -16,14 +18,15 @@ const DEFAULTS: [(&str, u32); 5] = [
     ("tcp_user_timeout", 30_000),
 ];
 
-/// The value of each parameter, in the order of [`DEFAULTS`]: whether keepalives are on (not 0), the idle time in seconds, the
-/// interval in seconds, the number of probes, and the user timeout in milliseconds.
+/// The value of each parameter, in the order of [`DEFAULTS`]: whether keepalives are on (not 0),
+/// the idle time in seconds, the interval in seconds, the number of probes, and the user timeout in
+/// milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive([u32; 5]);
 
 impl Keepalive {
-    /// Parses the parameters, which `value` looks up by key. As in libpq, 0 selects the default, except that `keepalives=0`
-    /// turns keepalives off.
+    /// Parses the parameters, which `value` looks up by key. As in libpq, 0 selects the default,
+    /// except that `keepalives=0` turns keepalives off.
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
         let mut numbers = DEFAULTS.map(|(_, default_value)| default_value);
         for (number, (key, default_value)) in numbers.iter_mut().zip(DEFAULTS) {

@@ -1,5 +1,6 @@
-//! Validates the keys of a connection string for `Settings`. Each of libpq's keys is honored, accepted because it changes
-//! nothing, or rejected. A setting that would matter is thus never ignored silently.
+//! Validates the keys of a connection string for `Settings`. Each of libpq's keys is honored,
+//! accepted because it changes nothing, or rejected. A setting that would matter is thus never
+//! ignored silently.
 
 use crate::config::most_similar;
 use crate::primitives::failure::Failure;
@@ -12,8 +13,8 @@ pub(super) const HONORED: &str = "\
     target_session_attrs keepalives keepalives_idle keepalives_interval keepalives_count \
     tcp_user_timeout passfile service servicefile";
 
-/// The keys that have no effect, each with the values that are accepted because the relay behaves that way anyway. An empty
-/// list accepts any value.
+/// The keys that have no effect, each with the values that are accepted because the relay behaves
+/// that way anyway. An empty list accepts any value.
 pub(super) const HARMLESS: [(&str, &[&str]); 10] = [
     ("client_encoding", &["UTF8", "UTF-8", "unicode", "auto"]),
     ("fallback_application_name", &[]),
@@ -27,7 +28,8 @@ pub(super) const HARMLESS: [(&str, &[&str]); 10] = [
     ("sslcompression", &[]),
 ];
 
-/// The libpq keys that the relay rejects. They are listed so that the error calls them unsupported instead of unknown.
+/// The libpq keys that the relay rejects. They are listed so that the error calls them unsupported
+/// instead of unknown.
 pub(super) const UNSUPPORTED: &str = "\
     hostaddr oauth_ca_file oauth_client_id oauth_client_secret oauth_issuer oauth_scope \
     replication requirepeer scram_client_key scram_server_key sslkeylogfile";
@@ -39,10 +41,12 @@ pub(in crate::postgres::client) fn is_libpq_key(key: &str) -> bool {
         || HARMLESS.iter().any(|(harmless_key, _)| *harmless_key == key)
 }
 
-/// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value counts as unset.
+/// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value
+/// counts as unset.
 pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
     if !is_libpq_key(key) {
-        // The unknown key may be part of a password with an unescaped separator, so it is not known to be safe to print.
+        // The unknown key may be part of a password with an unescaped separator, so it is not known
+        // to be safe to print.
         let is_printable = false;
         return Err(unknown_key_failure(key, is_printable));
     }
@@ -64,8 +68,9 @@ fn list_contains(keys: &str, key: &str) -> bool {
     keys.split_whitespace().any(|it| it == key)
 }
 
-/// Builds the failure for an unknown key, which may be a stray part of a password. The message names the key only if it
-/// resembles a known one, or if the caller has established that it `is_printable`.
+/// Builds the failure for an unknown key, which may be a stray part of a password. The message
+/// names the key only if it resembles a known one, or if the caller has established that it
+/// `is_printable`.
 pub(super) fn unknown_key_failure(key: &str, is_printable: bool) -> Failure {
     let keys: Vec<_> = HONORED.split_whitespace().collect();
     let failure_with_key =

@@ -1,4 +1,5 @@
-//! Parses and validates the TLS keys of a connection string, such as `sslmode`. They have the same meaning as in libpq.
+//! Parses and validates the TLS keys of a connection string, such as `sslmode`. They have the same
+//! meaning as in libpq.
 
 use std::path::PathBuf;
 
@@ -10,12 +11,14 @@ use crate::primitives::failure::Failure;
 /// The value of `sslrootcert` that selects the operating system's CAs.
 const SYSTEM_CAS: &str = "system";
 
-/// The TLS settings of a connection: whether it is encrypted, and which certificates it trusts and presents.
+/// The TLS settings of a connection: whether it is encrypted, and which certificates it trusts and
+/// presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encryption {
     /// The effective `sslmode`. It does not apply to a Unix socket, where PostgreSQL has no TLS.
     pub mode: SslMode,
-    /// The PEM file of trusted CAs, read for every connection. Without one, `verify-ca` and `verify-full` trust the system's CAs.
+    /// The PEM file of trusted CAs, read for every connection. Without one, `verify-ca` and
+    /// `verify-full` trust the system's CAs.
     pub root_cert: Option<PathBuf>,
     /// A PEM file of certificate revocation lists, read for every connection.
     pub crl: Option<PathBuf>,
@@ -26,7 +29,8 @@ pub struct Encryption {
     pub max_version: TlsVersion,
     /// Whether the handshake names the host (SNI).
     pub sends_sni: bool,
-    /// Whether the handshake starts without an SSLRequest (`sslnegotiation=direct`), which needs PostgreSQL 17 or later.
+    /// Whether the handshake starts without an SSLRequest (`sslnegotiation=direct`), which needs
+    /// PostgreSQL 17 or later.
     pub is_direct: bool,
     /// Whether a login by SCRAM must be bound to the server's certificate.
     pub channel_binding: ChannelBinding,
@@ -77,7 +81,8 @@ impl Encryption {
         })
     }
 
-    /// Returns a warning if `verify-ca` relies on the system's CAs, which proves almost nothing about the server.
+    /// Returns a warning if `verify-ca` relies on the system's CAs, which proves almost nothing
+    /// about the server.
     pub(super) fn warning(&self) -> Option<Failure> {
         let message = "`sslmode=verify-ca` without a CA file accepts any server that has a \
                        certificate from one of the system's CAs";
@@ -99,7 +104,8 @@ impl Encryption {
 
 /// libpq's `sslmode`, with libpq's meaning (PostgreSQL manual, "SSL Support").
 ///
-/// With `Allow` and `Prefer`, a certificate that the configured CA file does not verify causes only a warning.
+/// With `Allow` and `Prefer`, a certificate that the configured CA file does not verify causes only
+/// a warning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SslMode {
     Disable,
@@ -139,8 +145,9 @@ pub enum TlsVersion {
     V1_3,
 }
 
-/// Adjusts the configured `sslmode` to `root`, the value of `sslrootcert`, as libpq does. A CA file turns `require` into
-/// `verify-ca`. `system` needs `verify-full`, because anyone can get a certificate from a public CA.
+/// Adjusts the configured `sslmode` to `root`, the value of `sslrootcert`, as libpq does. A CA file
+/// turns `require` into `verify-ca`. `system` needs `verify-full`, because anyone can get a
+/// certificate from a public CA.
 fn effective_ssl_mode(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMode, Failure> {
     match (mode, root) {
         (None | Some(SslMode::VerifyFull), Some(SYSTEM_CAS)) => Ok(SslMode::VerifyFull),
@@ -160,7 +167,8 @@ fn parse_ssl_mode(value: &str) -> Result<SslMode, Failure> {
     Err(Failure::configuration(format!("`sslmode` must be one of {names}")))
 }
 
-/// Returns the client's certificate and key, or `None` if they are unset or disabled by `sslcertmode`.
+/// Returns the client's certificate and key, or `None` if they are unset or disabled by
+/// `sslcertmode`.
 fn parse_client_identity<'a>(
     value: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Option<ClientIdentity>, Failure> {
@@ -196,8 +204,8 @@ fn parse_max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion,
     }
 }
 
-/// Parses `sslnegotiation`, and returns whether it is `direct`. As in libpq, direct TLS has no fallback to plaintext, so `mode`
-/// must require TLS.
+/// Parses `sslnegotiation`, and returns whether it is `direct`. As in libpq, direct TLS has no
+/// fallback to plaintext, so `mode` must require TLS.
 fn is_direct_negotiation(value: &str, mode: SslMode) -> Result<bool, Failure> {
     match (value, mode) {
         ("postgres", _) => Ok(false),

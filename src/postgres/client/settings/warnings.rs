@@ -1,5 +1,5 @@
-//! Holds the warnings about connection settings that are accepted, but are unsafe or have no effect. They are collected while
-//! the settings are parsed, and logged at the first login.
+//! Holds the warnings about connection settings that are accepted, but are unsafe or have no
+//! effect. They are collected while the settings are parsed, and logged at the first login.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use tracing::warn;
 
 use crate::primitives::failure::Failure;
 
-/// The warnings that have not been logged yet. All clones of a `Settings` share them. Any two values are equal, so that
-/// comparing settings ignores them.
+/// The warnings that have not been logged yet. All clones of a `Settings` share them. Any two
+/// values are equal, so that comparing settings ignores them.
 #[derive(Clone, Debug, Default)]
 pub struct Warnings(Arc<Mutex<Vec<Failure>>>);
 

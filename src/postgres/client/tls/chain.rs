@@ -1,5 +1,5 @@
-//! Decides whether the server's certificate chain is trusted. OpenSSL only records its verdict during the handshake, and this
-//! module acts on it before any protocol message is sent.
+//! Decides whether the server's certificate chain is trusted. OpenSSL only records its verdict
+//! during the handshake, and this module acts on it before any protocol message is sent.
 
 use openssl::ssl::SslRef;
 use openssl::x509::X509VerifyResult;
@@ -14,8 +14,8 @@ use crate::net::tls::{file_roots, system_roots};
 use crate::postgres::client::settings::{Encryption, Settings, SslMode};
 use crate::primitives::failure::Failure;
 
-/// Fails if `sslmode` requires a trusted chain and the server has none. In weaker modes, a chain that the configured CA file
-/// does not verify causes only a warning.
+/// Fails if `sslmode` requires a trusted chain and the server has none. In weaker modes, a chain
+/// that the configured CA file does not verify causes only a warning.
 pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
     let encryption = &settings.encryption;
     let is_required = matches!(encryption.mode, SslMode::VerifyCa | SslMode::VerifyFull);
@@ -23,7 +23,8 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // OpenSSL also reports success if the server sent no certificate, so that case gets a generic verification error instead.
+    // OpenSSL also reports success if the server sent no certificate, so that case gets a generic
+    // verification error instead.
     let result = match tls.peer_certificate() {
         Some(_) => tls.verify_result(),
         None => X509VerifyResult::APPLICATION_VERIFICATION,
@@ -37,8 +38,8 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
         // libpq would fall back to plaintext here, which protects less than unverified TLS.
         warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");
     } else if !encryption.checks_revocation() && verify_with_webpki(encryption, tls).is_some() {
-        // webpki, the verifier of rustls, accepts some chains that OpenSSL rejects. It is not asked if revocation lists are configured,
-        // because it would ignore them.
+        // webpki, the verifier of rustls, accepts some chains that OpenSSL rejects. It is not asked
+        // if revocation lists are configured, because it would ignore them.
         warn!(
             server = %settings,
             reason = result.error_string(),
@@ -53,8 +54,9 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
 
 /// Verifies the chain with webpki against the same CAs, and returns `Some(())` if it is trusted.
 ///
-/// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working. Unlike OpenSSL, it does not
-/// treat a certificate that has its CA's subject as self-signed. This check ignores revocation lists.
+/// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working.
+/// Unlike OpenSSL, it does not treat a certificate that has its CA's subject as self-signed. This
+/// check ignores revocation lists.
 fn verify_with_webpki(encryption: &Encryption, tls: &SslRef) -> Option<()> {
     let roots = match &encryption.root_cert {
         Some(path) => file_roots("sslrootcert", path),

@@ -1,5 +1,6 @@
-//! Builds the OpenSSL context of a connection: its TLS versions, trusted CAs, revocation lists and client certificate. Each
-//! connection gets a new context, so replaced files take effect without a restart.
+//! Builds the OpenSSL context of a connection: its TLS versions, trusted CAs, revocation lists and
+//! client certificate. Each connection gets a new context, so replaced files take effect without a
+//! restart.
 
 use std::fs;
 use std::path::Path;
@@ -19,8 +20,8 @@ use crate::net::system_roots::add_system_roots;
 use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use crate::primitives::failure::Failure;
 
-/// Builds the context for one connection. It avoids `SslConnector`, which would parse the system's CA bundle each time, and
-/// always trust it.
+/// Builds the context for one connection. It avoids `SslConnector`, which would parse the system's
+/// CA bundle each time, and always trust it.
 pub(super) fn build(encryption: &Encryption) -> Result<SslContext, Failure> {
     let mut builder = builder_with_protocol_options(encryption).map_err(initialization_failure)?;
     load_trust_store(&mut builder, encryption)?;
@@ -39,7 +40,8 @@ fn builder_with_protocol_options(encryption: &Encryption) -> Result<SslContextBu
     builder.set_min_proto_version(Some(version(encryption.min_version)))?;
     builder.set_max_proto_version(Some(version(encryption.max_version)))?;
     builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_RENEGOTIATION);
-    // `Write` and `AsyncWrite` allow partial writes, and may retry a write from a buffer at another address.
+    // `Write` and `AsyncWrite` allow partial writes, and may retry a write from a buffer at another
+    // address.
     builder.set_mode(ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE);
     // Direct TLS (`sslnegotiation=direct`) skips the SSLRequest, and requires ALPN instead.
     if encryption.is_direct {
@@ -49,8 +51,8 @@ fn builder_with_protocol_options(encryption: &Encryption) -> Result<SslContextBu
     Ok(builder)
 }
 
-/// Loads the trusted CAs and the revocation lists. The handshake only records the result of the verification, and
-/// [`super::chain`] decides afterwards whether to reject the server.
+/// Loads the trusted CAs and the revocation lists. The handshake only records the result of the
+/// verification, and [`super::chain`] decides afterwards whether to reject the server.
 fn load_trust_store(
     builder: &mut SslContextBuilder,
     encryption: &Encryption,
@@ -75,7 +77,8 @@ fn load_trust_store(
     add_revocation_lists(store, encryption)?;
     let flags = match checks_revocation {
         true => X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL,
-        // This flag lets a chain end at an intermediate CA in `sslrootcert`. libpq is stricter, and needs the root CA in that file too.
+        // This flag lets a chain end at an intermediate CA in `sslrootcert`. libpq is stricter, and
+        // needs the root CA in that file too.
         false => X509VerifyFlags::PARTIAL_CHAIN,
     };
     store.set_flags(flags).map_err(initialization_failure)
@@ -136,9 +139,11 @@ fn read_private_key(identity: &ClientIdentity) -> Result<PKey<Private>, Failure>
         .map_err(|_| failed().fix(fix))
 }
 
-/// Runs `read`, in which OpenSSL loads `path`. If that fails, the failure names the connection key `setting` and carries `fix`.
+/// Runs `read`, in which OpenSSL loads `path`. If that fails, the failure names the connection key
+/// `setting` and carries `fix`.
 ///
-/// The path is opened first, to get the operating system's own error and to reject a NUL, on which the `openssl` crate panics.
+/// The path is opened first, to get the operating system's own error and to reject a NUL, on which
+/// the `openssl` crate panics.
 fn load(
     setting: &str,
     path: &Path,

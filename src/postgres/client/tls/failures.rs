@@ -1,7 +1,7 @@
 //! Converts OpenSSL's errors to failures with a fix, for both SQL and replication connections.
 //!
-//! Errors are classified by their codes in `sslerr.h` and `x509_vfy.h`. A broken connection is transient, whereas a rejected
-//! certificate or TLS version needs an operator.
+//! Errors are classified by their codes in `sslerr.h` and `x509_vfy.h`. A broken connection is
+//! transient, whereas a rejected certificate or TLS version needs an operator.
 
 use std::error::Error as StdError;
 use std::{io, iter};
@@ -17,15 +17,16 @@ use crate::primitives::failure::Failure;
 // These are OpenSSL's reason codes.
 const UNSUPPORTED_PROTOCOL: i32 = 258;
 const UNEXPECTED_EOF: i32 = 294;
-/// OpenSSL reports an alert from the server as this offset plus the alert's number (RFC 8446, section 6).
+/// OpenSSL reports an alert from the server as this offset plus the alert's number (RFC 8446,
+/// section 6).
 const ALERT_REASON_OFFSET: i32 = 1000;
 const PROTOCOL_VERSION_ALERT: i32 = ALERT_REASON_OFFSET + 70;
 const INTERNAL_ERROR_ALERT: i32 = ALERT_REASON_OFFSET + 80;
 
 /// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
-    // An untrusted certificate is reported in preference to `error`, which may then come from the wrong server. `sslmode=prefer` never
-    // rejects a certificate, so it needs no such check.
+    // An untrusted certificate is reported in preference to `error`, which may then come from the
+    // wrong server. `sslmode=prefer` never rejects a certificate, so it needs no such check.
     if session.peer_certificate().is_some()
         && settings.encryption.mode != SslMode::Prefer
         && let Err(untrusted) = super::chain::verify(settings, session)
@@ -78,10 +79,12 @@ pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     }
 }
 
-/// Returns the fix if `error` or one of its causes is a rejected TLS version or client certificate. In TLS 1.3, the server
-/// rejects a client certificate only after the handshake, so any read may return such an error.
+/// Returns the fix if `error` or one of its causes is a rejected TLS version or client certificate.
+/// In TLS 1.3, the server rejects a client certificate only after the handshake, so any read may
+/// return such an error.
 pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
-    // Walk through the causes. `io::Error::source` skips the error that it wraps, so that one is taken from `get_ref`.
+    // Walk through the causes. `io::Error::source` skips the error that it wraps, so that one is
+    // taken from `get_ref`.
     let mut causes = iter::successors(Some(error), |&error| {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         inner.map(|inner| inner as _).or_else(|| error.source())
@@ -93,8 +96,8 @@ pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
             "allow a TLS version that the server supports: see `ssl_min_protocol_version` and \
              `ssl_max_protocol_version` on both sides",
         ),
-        // These alerts say that the client's certificate is bad, unsupported, revoked, expired or unknown (42 to 46),
-        // untrusted (48), wrongly signed (51) or missing (116).
+        // These alerts say that the client's certificate is bad, unsupported, revoked, expired or
+        // unknown (42 to 46), untrusted (48), wrongly signed (51) or missing (116).
         reason if matches!(reason - ALERT_REASON_OFFSET, 42..=46 | 48 | 51 | 116) => Some(
             "set `sslcert` and `sslkey` to a valid certificate from the server's `ssl_ca_file`",
         ),
@@ -102,7 +105,8 @@ pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     })
 }
 
-/// Returns the fix for `result`, an `X509_V_ERR_*` code from the verification of the server's chain, if one is known.
+/// Returns the fix for `result`, an `X509_V_ERR_*` code from the verification of the server's
+/// chain, if one is known.
 fn certificate_fix(result: i32) -> Option<&'static str> {
     Some(match result {
         // The issuer is unknown (2, 20, 21), or a certificate is self-signed (18, 19).
@@ -116,7 +120,8 @@ fn certificate_fix(result: i32) -> Option<&'static str> {
             "provide a current revocation list for every CA of the chain in `sslcrl`, `sslcrldir` \
              or `~/.postgresql/root.crl`"
         }
-        // The server's key (66) or a CA's key (67) is too small, or a signature's digest is too weak (68).
+        // The server's key (66) or a CA's key (67) is too small, or a signature's digest is too
+        // weak (68).
         66..=68 => "reissue the certificate with a stronger key and signature",
         _ => return None,
     })

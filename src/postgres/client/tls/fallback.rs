@@ -6,8 +6,8 @@ use tracing::{debug, warn};
 use crate::postgres::client::settings::{AuthMethod, Host, Settings, SslMode};
 use crate::primitives::failure::{Failure, FailureClass};
 
-/// The SQLSTATEs with which pg_hba.conf (28000) and PgBouncer (08P01) reject a client. A wrong password (28P01) is not
-/// tried twice.
+/// The SQLSTATEs with which pg_hba.conf (28000) and PgBouncer (08P01) reject a client. A wrong
+/// password (28P01) is not tried twice.
 const REJECTION_SQLSTATES: [&str; 2] = ["28000", "08P01"];
 
 /// The settings for a second attempt, together with the failure of the first one.
@@ -18,7 +18,8 @@ pub struct Fallback {
 }
 
 impl Fallback {
-    /// Plans the second attempt after a failed TLS handshake. Returns `failure` if the `sslmode` allows none.
+    /// Plans the second attempt after a failed TLS handshake. Returns `failure` if the `sslmode`
+    /// allows none.
     pub fn after_handshake(settings: &Settings, failure: Failure) -> Result<Self, Failure> {
         if settings.encryption.mode != SslMode::Prefer {
             return Err(failure);
@@ -27,7 +28,8 @@ impl Fallback {
         Ok(Self::without_tls(settings, failure))
     }
 
-    /// Plans the second attempt after a failed login. Returns `failure` if no second attempt is allowed or could help.
+    /// Plans the second attempt after a failed login. Returns `failure` if no second attempt is
+    /// allowed or could help.
     pub fn after_login(
         settings: &Settings,
         was_encrypted: bool,
@@ -48,13 +50,16 @@ impl Fallback {
         }
     }
 
-    /// Chooses the failure to report when both attempts have failed. The failure of the attempt with TLS is preferred,
-    /// unless a second attempt without TLS has failed for a more specific reason than a rejection.
+    /// Chooses the failure to report when both attempts have failed. The failure of the attempt
+    /// with TLS is preferred, unless a second attempt without TLS has failed for a more
+    /// specific reason than a rejection.
     pub fn failure_to_report(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
-        // These failures of the second attempt say little: a rejection, which may only mean that the server insists on TLS, and a
-        // permanent failure without a code, which is the client's own refusal, for example to send a cleartext password.
-        // Any other SQLSTATE is more specific, and so is a network error, which is transient and has no code.
+        // These failures of the second attempt say little: a rejection, which may only mean that
+        // the server insists on TLS, and a permanent failure without a code, which is the
+        // client's own refusal, for example to send a cleartext password.
+        // Any other SQLSTATE is more specific, and so is a network error, which is transient and
+        // has no code.
         let is_second_more_specific = match second.error_code() {
             Some(_) => !is_rejection(&second),
             None => second.class() == FailureClass::Transient,
@@ -66,7 +71,8 @@ impl Fallback {
     fn without_tls(settings: &Settings, first: Failure) -> Self {
         let mut settings = settings.clone();
         settings.encryption = settings.encryption.without_tls();
-        // This server offers TLS, so it must never receive a cleartext password over an unencrypted connection.
+        // This server offers TLS, so it must never receive a cleartext password over an unencrypted
+        // connection.
         settings.require_auth = settings.require_auth.without(AuthMethod::Password);
         Self { settings, first }
     }
@@ -83,7 +89,8 @@ mod tests {
     const ENCRYPTED: bool = true;
     const UNENCRYPTED: bool = false;
 
-    /// Returns the second attempt, if any, after a login under this `sslmode` has failed with the SQLSTATE `code`.
+    /// Returns the second attempt, if any, after a login under this `sslmode` has failed with the
+    /// SQLSTATE `code`.
     fn after_login(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
         let text = format!("host=db user=relay sslmode={mode}");
         let separate_password = None;

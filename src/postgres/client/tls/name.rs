@@ -1,7 +1,8 @@
 //! Checks that a server's certificate was issued for the host, as `sslmode=verify-full` requires.
 //!
-//! The check follows libpq's rules (PostgreSQL manual, "Client Verification of Server Certificates"). OpenSSL's own
-//! check would not do, because it never looks for an IP address in the common name.
+//! The check follows libpq's rules (PostgreSQL manual, "Client Verification of Server
+//! Certificates"). OpenSSL's own check would not do, because it never looks for an IP address in
+//! the common name.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -17,8 +18,8 @@ pub(super) struct CertificateNames {
 }
 
 impl CertificateNames {
-    /// Collects the subject alternative names. The common name is added only if no alternative name is of the same kind
-    /// as `host`, which is either an IP address or a DNS name.
+    /// Collects the subject alternative names. The common name is added only if no alternative name
+    /// is of the same kind as `host`, which is either an IP address or a DNS name.
     pub(super) fn of(certificate: &X509Ref, host: &str) -> Self {
         let alternatives = certificate.subject_alt_names();
         let alternatives = || alternatives.iter().flat_map(|names| names.iter());
@@ -57,7 +58,8 @@ impl fmt::Display for CertificateNames {
     }
 }
 
-/// Returns whether a certificate's `name` matches `host`. A leading `*` stands for exactly one whole label.
+/// Returns whether a certificate's `name` matches `host`. A leading `*` stands for exactly one
+/// whole label.
 fn matches(name: &str, host: &str) -> bool {
     let without_trailing_dot = host.strip_suffix('.').unwrap_or(host);
     match (name.strip_prefix("*."), without_trailing_dot.split_once('.')) {
@@ -68,8 +70,9 @@ fn matches(name: &str, host: &str) -> bool {
     }
 }
 
-/// Returns whether an alternative name may be a DNS name. `dnsname()` cannot decide that, because it also returns `None` for a DNS name
-/// that is not UTF-8. An entry therefore counts as a DNS name unless it is known to be of another kind.
+/// Returns whether an alternative name may be a DNS name. `dnsname()` cannot decide that, because
+/// it also returns `None` for a DNS name that is not UTF-8. An entry therefore counts as a DNS name
+/// unless it is known to be of another kind.
 fn may_be_host_name(name: &GeneralNameRef) -> bool {
     name.ipaddress().is_none()
         && name.email().is_none()

@@ -57,8 +57,8 @@ impl Auditor {
     }
 }
 
-/// Runs one round, if the receipt tables exist and are writable. It does so even if receipts are turned off, because
-/// the existing ones must still expire.
+/// Runs one round, if the receipt tables exist and are writable. It does so even if receipts are
+/// turned off, because the existing ones must still expire.
 async fn run_round(
     rounds: &mut AuditRounds,
     source: &PostgresConfig,
@@ -78,8 +78,8 @@ async fn run_round(
     rounds.run().await
 }
 
-/// Sets the receipt horizon to the current time for each table that lacks one, if the relay stores receipts. A table
-/// loses its receipt horizon when its row filter or its columns change.
+/// Sets the receipt horizon to the current time for each table that lacks one, if the relay stores
+/// receipts. A table loses its receipt horizon when its row filter or its columns change.
 async fn set_missing_horizons(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -34,11 +34,13 @@ const LOOKUP_BATCH_ROWS: usize = 50_000;
 pub struct Comparison {
     pub(super) expected: Expectation,
     pub(super) scan: BlockScan,
-    /// The scan selects the ID, the creation time and, only for an unprocessed row, the OID of its partition.
+    /// The scan selects the ID, the creation time and, only for an unprocessed row, the OID of its
+    /// partition.
     columns: [Expression; 3],
     /// The IDs of `batch`, concatenated.
     ids: String,
-    /// The rows that await the lookup, each with its receipt key, its creation time and the range of its ID in `ids`.
+    /// The rows that await the lookup, each with its receipt key, its creation time and the range
+    /// of its ID in `ids`.
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
     pub(super) search: ReceiptSearch,
     /// The rows that are already listed, and are therefore not reported again.
@@ -47,13 +49,15 @@ pub struct Comparison {
     pub compared: u64,
     /// The newly found unaccounted rows. The scan ends early at `MAX_UNACCOUNTED` of them.
     pub unaccounted: Vec<UnaccountedRow>,
-    /// The creation time of the oldest unprocessed row, by the OID of its partition. Such rows cannot be compared yet.
+    /// The creation time of the oldest unprocessed row, by the OID of its partition. Such rows
+    /// cannot be compared yet.
     pub(super) oldest_unprocessed: BTreeMap<u32, Timestamp>,
 }
 
 impl Comparison {
-    /// Prepares a scan of `files`, which are the table's partitions or the table itself. `select` returns the condition for
-    /// the rows to compare in a file, or `None` to skip that file. `listed` has the rows that are already in `pgoutbox.unaccounted`.
+    /// Prepares a scan of `files`, which are the table's partitions or the table itself. `select`
+    /// returns the condition for the rows to compare in a file, or `None` to skip that file.
+    /// `listed` has the rows that are already in `pgoutbox.unaccounted`.
     pub async fn begin(
         session: &SqlSession,
         expected: Expectation,
@@ -74,8 +78,9 @@ impl Comparison {
         let columns = [
             Expression::column(&table.id_column),
             Expression::from_sql(table.creation_time().map_or("NULL".to_owned(), |it| it.sql)),
-            // The scan reads only *candidate* rows, which need a receipt now or will need one once they are processed. A candidate that
-            // needs none now is therefore unprocessed.
+            // The scan reads only *candidate* rows, which need a receipt now or will need one once
+            // they are processed. A candidate that needs none now is therefore
+            // unprocessed.
             Expression::from_sql(format!(
                 "CASE WHEN NOT {} THEN tableoid END",
                 expected.rows_needing_receipt()
@@ -101,9 +106,11 @@ impl Comparison {
         &self.expected.relay
     }
 
-    /// Reads the next blocks, and looks up the batch if it is complete. Returns whether more steps remain.
+    /// Reads the next blocks, and looks up the batch if it is complete. Returns whether more steps
+    /// remain.
     ///
-    /// The step fails if the table was rewritten during the scan. After any other failure, it can be retried.
+    /// The step fails if the table was rewritten during the scan. After any other failure, it can
+    /// be retried.
     pub async fn step(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if !self.scan.is_done() && self.batch.len() < LOOKUP_BATCH_ROWS {
             self.read_blocks(session).await?;
@@ -114,8 +121,9 @@ impl Comparison {
         Ok(!self.scan.is_done() && self.unaccounted.len() < MAX_UNACCOUNTED)
     }
 
-    /// Stores the unaccounted rows that were found. A row may have become exempt during the scan, because its receipt has expired or could
-    /// not be stored. The state of each shard is therefore read again, and such rows are left out.
+    /// Stores the unaccounted rows that were found. A row may have become exempt during the scan,
+    /// because its receipt has expired or could not be stored. The state of each shard is
+    /// therefore read again, and such rows are left out.
     pub async fn store_unaccounted(&self, session: &SqlSession) -> Result<(), Failure> {
         if self.unaccounted.is_empty() {
             return Ok(());
@@ -132,7 +140,8 @@ impl Comparison {
         AuditStore { session, relay: self.relay() }.add_unaccounted(&rows).await
     }
 
-    /// Reads the next range of blocks. Processed rows are added to `batch`, and unprocessed ones only update `oldest_unprocessed`.
+    /// Reads the next range of blocks. Processed rows are added to `batch`, and unprocessed ones
+    /// only update `oldest_unprocessed`.
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Self { scan, columns, ids, batch, oldest_unprocessed, .. } = self;
         let on_row = |row: &SimpleQueryRow| {
@@ -142,7 +151,8 @@ impl Comparison {
                 row.get(1).and_then(|it| time_micros(it.as_bytes())).map(Timestamp::from_micros);
             let unprocessed_partition = row.get(2).and_then(|oid| oid.parse().ok());
             if let Some(partition) = unprocessed_partition {
-                // A row without a creation time counts as the newest, so that it does not lower the minimum.
+                // A row without a creation time counts as the newest, so that it does not lower the
+                // minimum.
                 let created = created.unwrap_or(Timestamp::from_micros(i64::MAX));
                 let oldest = oldest_unprocessed.entry(partition).or_insert(created);
                 *oldest = created.min(*oldest);

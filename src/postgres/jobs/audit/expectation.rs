@@ -16,7 +16,8 @@ pub struct Expectation {
     /// The name that the relay's shards share.
     pub relay: String,
     pub table: Arc<Table>,
-    /// The state of any one shard. Its list of tables is used to decide which table a receipt belongs to.
+    /// The state of any one shard. Its list of tables is used to decide which table a receipt
+    /// belongs to.
     pub state: State,
     /// The slots of all shards, under which the relay's parked events are stored.
     pub(super) slots: Vec<String>,
@@ -28,7 +29,8 @@ pub struct Expectation {
 /// The rows for which one shard is responsible.
 #[derive(Clone, Debug)]
 struct ShardRows {
-    /// The OID of the table that the shard reads, which may be a parent or a partition of the audited one.
+    /// The OID of the table that the shard reads, which may be a parent or a partition of the
+    /// audited one.
     source_oid: u32,
     /// Selects the shard's rows that need a receipt once they are processed.
     events: Condition,
@@ -36,7 +38,8 @@ struct ShardRows {
 }
 
 impl Expectation {
-    /// Creates an expectation without any rows. `relays` has the stored states of all relays in the database.
+    /// Creates an expectation without any rows. `relays` has the stored states of all relays in the
+    /// database.
     pub fn new(relay: &str, table: &Arc<Table>, state: &State, relays: &[StoredState]) -> Self {
         let slots = relays.iter().filter(|it| it.set_name() == relay).map(|it| it.row.slot.clone());
         Self {
@@ -49,8 +52,9 @@ impl Expectation {
         }
     }
 
-    /// Adds the rows of the shard that has this `state`. The shard reads `source_table`, which is the audited table, its
-    /// parent or one of its partitions. Without a receipt horizon, nothing is added.
+    /// Adds the rows of the shard that has this `state`. The shard reads `source_table`, which is
+    /// the audited table, its parent or one of its partitions. Without a receipt horizon,
+    /// nothing is added.
     pub fn add_shard(&mut self, state: &State, source_table: &Table) {
         let Some(horizon) = state.receipt_horizon(source_table.oid, &self.table) else { return };
         self.receipts_needed_since =
@@ -73,7 +77,8 @@ impl Expectation {
         self.shards.extend_from_slice(&other.shards);
     }
 
-    /// Exempts the rows created before `time`, whose receipts may have expired. `None` exempts nothing.
+    /// Exempts the rows created before `time`, whose receipts may have expired. `None` exempts
+    /// nothing.
     pub fn exempt_before(&mut self, time: Option<Timestamp>) {
         if let Some(time) = time
             && let Some(since) = self.receipts_needed_since
@@ -106,7 +111,8 @@ impl Expectation {
         Condition::any(self.shards.iter().map(|it| it.events.clone()))
     }
 
-    /// Returns whether a row with this creation time no longer needs a receipt in `later`, a newer version of the stored state.
+    /// Returns whether a row with this creation time no longer needs a receipt in `later`, a newer
+    /// version of the stored state.
     ///
     /// There are two possible causes:
     ///

@@ -1,7 +1,8 @@
 //! Deletes old receipts, as part of each audit round.
 //!
-//! The round plans the expiry, audits the affected tables, and then applies the plan. Applying it first advances the tables' receipt
-//! horizons, and then deletes only receipts that precede them, so no row loses a receipt that it still needs.
+//! The round plans the expiry, audits the affected tables, and then applies the plan. Applying it
+//! first advances the tables' receipt horizons, and then deletes only receipts that precede them,
+//! so no row loses a receipt that it still needs.
 //!
 //! The *owners* of a receipt source are the relay's current tables to which its receipts may
 //! belong. A *retired* table is one that was dropped or removed, but that the stored state still
@@ -24,8 +25,9 @@ use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Receipts outlive a table's retention period by this much. Retention needs a row's receipt when it deletes the row, and a daily partition
-/// is dropped up to 24 hours after its oldest row is due. The other 2 hours are slack.
+/// Receipts outlive a table's retention period by this much. Retention needs a row's receipt when
+/// it deletes the row, and a daily partition is dropped up to 24 hours after its oldest row is due.
+/// The other 2 hours are slack.
 const RETENTION_MARGIN: Duration = Duration::from_secs(26 * 3600);
 /// The cutoff advances in only this many steps per retention period. Each step costs a full scan,
 /// because the affected tables are audited before their receipts are deleted.
@@ -39,7 +41,8 @@ pub(super) struct Expiry {
     expired: Vec<(ReceiptSource, Vec<u32>)>,
     /// The OIDs of the tables whose receipt horizons should advance to the cutoff.
     due: BTreeSet<u32>,
-    /// The OIDs of the retired tables that can be forgotten, because no receipt or unaccounted row refers to them.
+    /// The OIDs of the retired tables that can be forgotten, because no receipt or unaccounted row
+    /// refers to them.
     unreferenced: Vec<u32>,
 }
 
@@ -61,7 +64,8 @@ impl Expiry {
         let (oids, names): (BTreeSet<_>, BTreeSet<_>) = references.unzip();
         let owners = ReceiptOwners::new(scope);
         let is_referenced = |oid: &u32, name: &String| {
-            // If a current table has taken over the name, a reference by that name does not keep the retired table.
+            // If a current table has taken over the name, a reference by that name does not keep
+            // the retired table.
             oids.contains(oid) || (names.contains(name) && !owners.by_name.contains_key(name))
         };
         let retired = scope.states().flat_map(|it| &it.registry.retired);
@@ -92,7 +96,8 @@ impl Expiry {
         self.due.iter().map(|oid| (*oid, self.cutoff)).collect()
     }
 
-    /// Advances the receipt `horizons`, given by table OID, in every shard. Then deletes the receipts that no row needs.
+    /// Advances the receipt `horizons`, given by table OID, in every shard. Then deletes the
+    /// receipts that no row needs.
     pub(super) async fn apply(
         &self,
         audit: &mut Audit,
@@ -127,8 +132,9 @@ impl Expiry {
             states.push(changed);
         }
 
-        // Advancing a horizon normally records that earlier rows need no receipt. If no table has a horizon, the cutoff is stored with the
-        // audit's results (`findings`) instead, so that the deleted receipts are not taken for missing ones later.
+        // Advancing a horizon normally records that earlier rows need no receipt. If no table has a
+        // horizon, the cutoff is stored with the audit's results (`findings`) instead, so
+        // that the deleted receipts are not taken for missing ones later.
         let has_horizons =
             states.iter().flat_map(|it| it.registry.tables.values()).any(|it| it.horizon.is_some());
         if !has_horizons {
@@ -138,10 +144,12 @@ impl Expiry {
         }
 
         for (source, owners) in &self.expired {
-            // An owner's horizon can still be before the cutoff, for example while its scan is unfinished. Receipts after it must stay.
+            // An owner's horizon can still be before the cutoff, for example while its scan is
+            // unfinished. Receipts after it must stay.
             let before =
                 earliest_horizon(&states, owners).map_or(self.cutoff, |it| it.min(self.cutoff));
-            // Receipts are deleted in batches. Sleeping as long as each batch took halves the load on the server.
+            // Receipts are deleted in batches. Sleeping as long as each batch took halves the load
+            // on the server.
             loop {
                 let began = Instant::now();
                 let has_more = receipts::expire(audit.session.get().await?, source, before).await?;
@@ -155,11 +163,13 @@ impl Expiry {
     }
 }
 
-/// Finds the owners of a receipt source: the tables that match its OID or its name. [`receipts::may_be_table`] makes the same decision
-/// for a single table, whereas this type uses hash maps, because a relay can have thousands of tables.
+/// Finds the owners of a receipt source: the tables that match its OID or its name.
+/// [`receipts::may_be_table`] makes the same decision for a single table, whereas this type uses
+/// hash maps, because a relay can have thousands of tables.
 struct ReceiptOwners<'a> {
     scope: &'a AuditScope,
-    /// The owners' OIDs by a source's OID, which can also be that of a partition, or of a detached table's former parent.
+    /// The owners' OIDs by a source's OID, which can also be that of a partition, or of a detached
+    /// table's former parent.
     by_oid: HashMap<u32, BTreeSet<u32>>,
     /// The owners' OIDs by a source's table name.
     by_name: HashMap<String, BTreeSet<u32>>,
@@ -194,7 +204,8 @@ impl<'a> ReceiptOwners<'a> {
         if self.scope.states().all(|state| is_retired_or_message(*oid, name, state)) {
             return Vec::new();
         }
-        // A restore and a rename can change both the OID and the name, so an unknown source may be any table.
+        // A restore and a rename can change both the OID and the name, so an unknown source may be
+        // any table.
         self.scope.states().flat_map(State::table_oids).collect()
     }
 }
@@ -206,8 +217,9 @@ fn earliest_horizon(states: &[State], oids: &[u32]) -> Option<Timestamp> {
     stored_horizons.map(|stored| stored.horizon.time).min()
 }
 
-/// Returns the time before which receipts may expire. They are kept for `receipt_retention`, or longer if a table's
-/// retention needs them. The time is rounded down, so that it advances in steps.
+/// Returns the time before which receipts may expire. They are kept for `receipt_retention`, or
+/// longer if a table's retention needs them. The time is rounded down, so that it advances in
+/// steps.
 fn cutoff(config: &PostgresConfig, now: Timestamp) -> Timestamp {
     let periods = config
         .table_configs()

@@ -25,14 +25,15 @@ impl Audit {
         Self { session, source: source.clone() }
     }
 
-    /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and the progress.
+    /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and
+    /// the progress.
     pub async fn findings(&mut self) -> Result<AuditStore<'_>, Failure> {
         let relay = self.source.sharding.set_name.as_deref().unwrap_or_default();
         Ok(AuditStore { session: self.session.get().await?, relay })
     }
 
-    /// Scans every table, and adds its unaccounted rows to the list. Returns the number of compared rows, and a message
-    /// for each table that was omitted in whole or in part.
+    /// Scans every table, and adds its unaccounted rows to the list. Returns the number of compared
+    /// rows, and a message for each table that was omitted in whole or in part.
     pub async fn run(&mut self) -> Result<(u64, Vec<String>), Failure> {
         let listed = self.recheck_unaccounted().await?;
         let scope = self.scope().await?;
@@ -62,8 +63,9 @@ impl Audit {
             }
         }
 
-        // Every row committed before `processed_until` is processed, and so was compared above. If none of them is unaccounted, store that
-        // time as the point up to which all rows are accounted for, unless a later one is already stored.
+        // Every row committed before `processed_until` is processed, and so was compared above. If
+        // none of them is unaccounted, store that time as the point up to which all rows
+        // are accounted for, unless a later one is already stored.
         if all_accounted
             && let Some(until) = scope.processed_until()
             && scope.stored_progress.accounted_until.is_none_or(|stored| until > stored)

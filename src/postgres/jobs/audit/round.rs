@@ -39,7 +39,8 @@ pub(super) struct AuditRounds {
     pub(super) audit: Audit,
     /// The unfinished scans, by table OID.
     running: BTreeMap<u32, TableAudit>,
-    /// Identifies the server process on which those scans began. A restart or failover invalidates them.
+    /// Identifies the server process on which those scans began. A restart or failover invalidates
+    /// them.
     server_run: Option<ServerRun>,
     /// The OIDs of the tables whose failure is already logged.
     failing: BTreeSet<u32>,
@@ -49,7 +50,8 @@ pub(super) struct AuditRounds {
 struct AuditRound {
     scope: AuditScope,
     now: Timestamp,
-    /// What the completed scans have covered, by table OID. Every audited table has an entry, and no other does.
+    /// What the completed scans have covered, by table OID. Every audited table has an entry, and
+    /// no other does.
     cursors: BTreeMap<u32, AuditCursor>,
     /// The times to which receipt horizons advance at the end of the round, by table OID.
     horizons: BTreeMap<u32, Timestamp>,
@@ -85,8 +87,9 @@ impl AuditRounds {
 
     /// Begins a scan of each table that is due for one.
     ///
-    /// It removes every audited table from `round.horizons`, because that horizon must wait for the end of the scan. The
-    /// tables that cannot be audited remain, so their receipts expire without a scan.
+    /// It removes every audited table from `round.horizons`, because that horizon must wait for the
+    /// end of the scan. The tables that cannot be audited remain, so their receipts expire
+    /// without a scan.
     async fn begin_scans(
         &mut self,
         round: &mut AuditRound,
@@ -97,8 +100,9 @@ impl AuditRounds {
             scope.stored_progress.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
         let mut stored_cursors: BTreeMap<u32, AuditCursor> = stored_cursors.unwrap_or_default();
         for (oid, table) in &scope.catalog.tables {
-            // A table that was audited before still counts as audited if the privilege to read it has since been revoked. Its receipts
-            // would otherwise expire without a scan.
+            // A table that was audited before still counts as audited if the privilege to read it
+            // has since been revoked. Its receipts would otherwise expire without a
+            // scan.
             let is_or_was_readable = table.may_select() || stored_cursors.contains_key(oid);
             let Some(expected) = scope.expectation(table) else { continue };
             if expected.receipts_needed_since.is_none() || !is_or_was_readable {
@@ -109,7 +113,8 @@ impl AuditRounds {
                 cursors.entry(*oid).or_insert(stored_cursors.remove(oid).unwrap_or_default());
             // A table is scanned only once for each cutoff.
             let cutoff = horizons.remove(oid).filter(|time| cursor.cutoff != Some(*time));
-            // A running scan continues unless the table's name, the relay's slots or the time since which receipts are needed has changed.
+            // A running scan continues unless the table's name, the relay's slots or the time since
+            // which receipts are needed has changed.
             let is_running = self
                 .running
                 .get(oid)
@@ -119,7 +124,8 @@ impl AuditRounds {
             }
 
             self.running.remove(oid);
-            // `finish_scan` sets a pause after the scan of a large table. Only receipts that are due to expire cut that pause short.
+            // `finish_scan` sets a pause after the scan of a large table. Only receipts that are
+            // due to expire cut that pause short.
             let is_paused = cursor.next_scan.is_some_and(|next_scan| next_scan > *now);
             if cutoff.is_none() && is_paused {
                 continue;
@@ -136,8 +142,8 @@ impl AuditRounds {
         Ok(())
     }
 
-    /// Divides the round's budget equally among the running scans. The smallest scan runs first, so that the larger ones
-    /// can use the rest of its share.
+    /// Divides the round's budget equally among the running scans. The smallest scan runs first, so
+    /// that the larger ones can use the rest of its share.
     async fn continue_scans(&mut self, round: &mut AuditRound) -> Result<(), Failure> {
         let mut queue: Vec<_> = self
             .running
@@ -158,8 +164,9 @@ impl AuditRounds {
                 }
                 Err(failure) => {
                     let table = Arc::clone(&scan.comparison.expected.table);
-                    // The scan is abandoned if a retry would fail in the same way, or if the table was rewritten, which moves its rows
-                    // and so invalidates the scan's position.
+                    // The scan is abandoned if a retry would fail in the same way, or if the table
+                    // was rewritten, which moves its rows and so invalidates
+                    // the scan's position.
                     let can_resume =
                         !is_persistent(&failure) && failure.error_code() != Some(REWRITTEN);
                     if can_resume {
@@ -172,8 +179,8 @@ impl AuditRounds {
         Ok(())
     }
 
-    /// Continues a scan until at most `bytes_to_leave` are unread, and returns whether it has ended. It sleeps as long as
-    /// each step took, which halves the load on the server.
+    /// Continues a scan until at most `bytes_to_leave` are unread, and returns whether it has
+    /// ended. It sleeps as long as each step took, which halves the load on the server.
     async fn scan_until(
         &mut self,
         TableAudit { comparison, .. }: &mut TableAudit,
@@ -186,7 +193,8 @@ impl AuditRounds {
                 return Ok(true);
             }
             if comparison.scan.remaining_bytes() <= bytes_to_leave {
-                // Before the scan pauses, the rows that it has buffered are compared with their receipts, which frees their memory.
+                // Before the scan pauses, the rows that it has buffered are compared with their
+                // receipts, which frees their memory.
                 comparison.compare_batch(self.audit.session.get().await?).await?;
                 return Ok(false);
             }
@@ -194,7 +202,8 @@ impl AuditRounds {
         }
     }
 
-    /// Stores the unaccounted rows of an ended scan, and puts the table's new cursor and receipt horizon into `round`.
+    /// Stores the unaccounted rows of an ended scan, and puts the table's new cursor and receipt
+    /// horizon into `round`.
     async fn finish_scan(
         &mut self,
         round: &mut AuditRound,
@@ -209,8 +218,9 @@ impl AuditRounds {
             server_run.verify(audit_store.session).await?;
             comparison.store_unaccounted(audit_store.session).await?;
             warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
-            // The stored list of unaccounted rows has a size limit. If that is reached, some rows may not have fit. The table then keeps
-            // its old cursor and receipt horizon, so that a later scan finds those rows again.
+            // The stored list of unaccounted rows has a size limit. If that is reached, some rows
+            // may not have fit. The table then keeps its old cursor and receipt
+            // horizon, so that a later scan finds those rows again.
             if audit_store.list_unaccounted().await?.len().max(comparison.unaccounted.len())
                 >= MAX_UNACCOUNTED
             {
@@ -221,7 +231,8 @@ impl AuditRounds {
         let oid = table.oid;
         let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
-        // Large tables are scanned less often. If this scan has read as much as n rounds may read, the next one waits for n hours.
+        // Large tables are scanned less often. If this scan has read as much as n rounds may read,
+        // the next one waits for n hours.
         let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > ROUND_INTERVAL {
@@ -236,14 +247,16 @@ impl AuditRounds {
         Ok(())
     }
 
-    /// Stores the cursors, and the time until which all rows are accounted for, if either has advanced.
+    /// Stores the cursors, and the time until which all rows are accounted for, if either has
+    /// advanced.
     async fn store_progress(
         &mut self,
         AuditRound { scope, cursors, .. }: &AuditRound,
     ) -> Result<(), Failure> {
         let audit_store = self.audit.findings().await?;
-        // The rows committed before `until` are processed by every shard, and compared in every table. `None` sorts first, so the
-        // result is `None` if any of those times is unknown.
+        // The rows committed before `until` are processed by every shard, and compared in every
+        // table. `None` sorts first, so the result is `None` if any of those times is
+        // unknown.
         let until = cursors.values().map(|it| it.until).fold(scope.processed_until(), Option::min);
         let accounted_until =
             if audit_store.list_unaccounted().await?.is_empty() { until } else { None };
@@ -265,8 +278,8 @@ impl AuditRounds {
         self.audit.source.audit_budget as u64 / (HOUR.as_secs() / ROUND_INTERVAL.as_secs())
     }
 
-    /// Logs a failure that concerns only this table, so that the other tables continue. Any other failure, such as a lost
-    /// connection, is returned and ends the round.
+    /// Logs a failure that concerns only this table, so that the other tables continue. Any other
+    /// failure, such as a lost connection, is returned and ends the round.
     fn on_failure(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
         let is_temporary =
             matches!(failure.error_code(), Some(LOCK_NOT_AVAILABLE | CANCELED | REWRITTEN));

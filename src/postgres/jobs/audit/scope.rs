@@ -28,8 +28,8 @@ pub(super) struct AuditScope {
 }
 
 impl AuditScope {
-    /// Reads the scope. The states come first, so that every row that they record as processed already has its receipt or
-    /// parked event when later queries look for it.
+    /// Reads the scope. The states come first, so that every row that they record as processed
+    /// already has its receipt or parked event when later queries look for it.
     pub(super) async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -75,7 +75,8 @@ impl AuditScope {
         Some(expected)
     }
 
-    /// Returns the time before which every committed row is processed, or `None` if that is unknown for any shard.
+    /// Returns the time before which every committed row is processed, or `None` if that is unknown
+    /// for any shard.
     pub(super) fn processed_until(&self) -> Option<Timestamp> {
         // `None` sorts first, so one unknown time makes the minimum unknown.
         self.states().map(State::processed_until).min().flatten()
@@ -110,8 +111,8 @@ pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
     // `from` is the lowest value of the column that is audited.
     let from = column.surely_after(state.receipt_horizon(table.oid, table)?.time);
-    // The writer's time zone can instead be behind UTC. The values of new rows then reach `from` hours after UTC does, so the
-    // same margin is added again.
+    // The writer's time zone can instead be behind UTC. The values of new rows then reach `from`
+    // hours after UTC does, so the same margin is added again.
     let postponed_until = column.surely_after(from);
     (Timestamp::now() < postponed_until).then(|| {
         format!("table `{}` is audited only where {} is {from} or later, because that column has no time zone", table.name, column.sql)

@@ -32,8 +32,9 @@ pub(super) struct WantedKeys {
 /// The state that is carried from the search for one batch of rows to the next.
 #[derive(Debug, Default)]
 pub(super) struct ReceiptSearch {
-    /// The write time of the receipt that the previous search matched first. The next batch has the following rows of the table,
-    /// whose receipts were usually written after this time, so the next search starts here.
+    /// The write time of the receipt that the previous search matched first. The next batch has
+    /// the following rows of the table, whose receipts were usually written after this time,
+    /// so the next search starts here.
     hint: Option<Timestamp>,
     /// The creation time of the oldest wanted event that is still parked.
     pub(super) oldest_parked: Option<Timestamp>,
@@ -70,7 +71,8 @@ impl WantedKeys {
 }
 
 impl ReceiptSearch {
-    /// Leaves in `wanted` only the events that have neither a receipt nor a row in `pgoutbox.parked`.
+    /// Leaves in `wanted` only the events that have neither a receipt nor a row in
+    /// `pgoutbox.parked`.
     pub(super) async fn run(
         &mut self,
         session: &SqlSession,
@@ -80,8 +82,9 @@ impl ReceiptSearch {
         let Expectation { relay, table, state, slots, .. } = expected;
         let Some(column) = table.creation_time() else { return Ok(()) };
         let created = if wanted.lacks_time { None } else { wanted.created };
-        // `earliest` is the time from which the wanted receipts can have been written. A receipt is normally written after its row was
-        // created. But the creation time can be ahead, because of a skewed clock, or by up to `max_lead_micros` if the column has no time
+        // `earliest` is the time from which the wanted receipts can have been written. A receipt is
+        // normally written after its row was created. But the creation time can be ahead,
+        // because of a skewed clock, or by up to `max_lead_micros` if the column has no time
         // zone and holds local time.
         let earliest = wanted.created.map(|(oldest, _)| {
             Timestamp::from_micros(
@@ -103,8 +106,9 @@ impl ReceiptSearch {
             return Ok(());
         }
 
-        // Search the parked events. A parked event is removed only after its receipt is stored. An event that is delivered meanwhile
-        // is therefore found either here, or by the final search of the receipts below.
+        // Search the parked events. A parked event is removed only after its receipt is stored. An
+        // event that is delivered meanwhile is therefore found either here, or by the final
+        // search of the receipts below.
         let any_place = None;
         // The closure always supplies the audited table's configuration, because the events of
         // other tables are ignored.
@@ -112,7 +116,8 @@ impl ReceiptSearch {
             stored_identities(session, slots, any_place, |_| Some(&table.config), |_| Some(table))
                 .await?
         {
-            // Skip the events of the relay's other tables. An unknown name is accepted, because it may be this table's former name.
+            // Skip the events of the relay's other tables. An unknown name is accepted, because it
+            // may be this table's former name.
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;
             }
@@ -127,7 +132,8 @@ impl ReceiptSearch {
             }
         }
 
-        // Search all write times of every source that the table may have had before a rename or restore.
+        // Search all write times of every source that the table may have had before a rename or
+        // restore.
         let all_sources = ReceiptSource::all(session, relay).await?;
         for source in ReceiptSource::of_table(&all_sources, table, state) {
             for written in [(earliest, None), (None, earliest)] {
@@ -138,8 +144,8 @@ impl ReceiptSearch {
     }
 }
 
-/// Reads the source's receipts that pass `filter`, and removes their keys from `wanted` until that is empty. Returns
-/// the write time of the first match.
+/// Reads the source's receipts that pass `filter`, and removes their keys from `wanted` until that
+/// is empty. Returns the write time of the first match.
 async fn scan(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -149,7 +155,8 @@ async fn scan(
     let mut after = None;
     let mut first_match = None;
     while !wanted.is_empty() {
-        // Each entry is one stored batch: its position, which starts with its write time, and its packed receipt keys.
+        // Each entry is one stored batch: its position, which starts with its write time, and its
+        // packed receipt keys.
         let page = source.read_keys(session, filter, after).await?;
         let Some((last, _)) = page.last() else { break };
         after = Some(*last);

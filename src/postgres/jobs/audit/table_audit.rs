@@ -1,4 +1,5 @@
-//! Chooses which rows of one table the background audit compares with their receipts, and records what it has covered.
+//! Chooses which rows of one table the background audit compares with their receipts, and records
+//! what it has covered.
 //!
 //! A scan normally reads only the [files](TableFile) that have changed, and compares only their new
 //! rows. When receipts are about to expire, it reads every file.
@@ -18,7 +19,8 @@ use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// What the completed audits of a table have covered. It is stored, and losing it costs one full scan.
+/// What the completed audits of a table have covered. It is stored, and losing it costs one full
+/// scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct AuditCursor {
@@ -51,8 +53,9 @@ pub(super) struct TableAudit {
 }
 
 impl TableAudit {
-    /// Prepares a scan of the rows that the `previous` cursor does not cover, except those that are known to be
-    /// `unaccounted` for. With a `cutoff`, it also compares all rows created before that time, even in unchanged files.
+    /// Prepares a scan of the rows that the `previous` cursor does not cover, except those that are
+    /// known to be `unaccounted` for. With a `cutoff`, it also compares all rows created before
+    /// that time, even in unchanged files.
     pub(super) async fn begin(
         session: &SqlSession,
         scope: &AuditScope,
@@ -72,7 +75,8 @@ impl TableAudit {
             .map(|it| it.least_progress(table.oid).snapshot.xmin())
             .min()
             .unwrap_or(0);
-        // A file's cursor is ignored if it is ahead of that progress, as it can be after `pgoutbox recover`.
+        // A file's cursor is ignored if it is ahead of that progress, as it can be after `pgoutbox
+        // recover`.
         let valid_cursor = |file: &TableFile| {
             previous.files.get(&file.oid).copied().filter(|cursor| cursor.xid <= xid)
         };
@@ -83,14 +87,17 @@ impl TableAudit {
 
         // This selects the rows created before the cutoff, whose receipts are about to expire.
         let expiring = cutoff.map(|time| {
-            // With a transaction ID of 0, the receipt horizon separates the rows by their creation time alone.
+            // With a transaction ID of 0, the receipt horizon separates the rows by their creation
+            // time alone.
             let created_since_cutoff = ReceiptHorizon { xid: 0, time }.later_rows_sql(table);
             Condition::from_sql(created_since_cutoff).negated()
         });
-        // This returns the SQL condition for a file's rows to compare, or `None` if the file need not be read.
+        // This returns the SQL condition for a file's rows to compare, or `None` if the file need
+        // not be read.
         let rows_to_compare = |file: &TableFile| {
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
-            // This `Progress` only serves to build the SQL for the rows whose `xmin` is `first_new_xid` or later.
+            // This `Progress` only serves to build the SQL for the rows whose `xmin` is
+            // `first_new_xid` or later.
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
             let is_new = Condition::from_sql(compared.past_horizon_sql());
             match &expiring {
@@ -108,7 +115,8 @@ impl TableAudit {
         };
         let cursor = AuditCursor {
             files: files.iter().map(next_cursor).collect(),
-            // `until` never moves back. If `processed_until` is unknown (`None`), `max` keeps the previous value.
+            // `until` never moves back. If `processed_until` is unknown (`None`), `max` keeps the
+            // previous value.
             until: scope.processed_until().max(previous.until),
             cutoff: cutoff.or(previous.cutoff),
             next_scan: previous.next_scan,
@@ -121,8 +129,8 @@ impl TableAudit {
         })
     }
 
-    /// Returns the new cursor and, if the scan had a cutoff, the time to which the table's receipt horizon may advance.
-    /// That time never passes an unprocessed or parked row.
+    /// Returns the new cursor and, if the scan had a cutoff, the time to which the table's receipt
+    /// horizon may advance. That time never passes an unprocessed or parked row.
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
         // A file with unprocessed rows must be read again even if it does not change, because those
@@ -131,8 +139,9 @@ impl TableAudit {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
 
-        // A creation time without a time zone can be this far ahead of the real time. It is subtracted below, so that the receipt
-        // horizon cannot pass an undelivered row because of that error.
+        // A creation time without a time zone can be this far ahead of the real time. It is
+        // subtracted below, so that the receipt horizon cannot pass an undelivered row
+        // because of that error.
         let lead_micros =
             comparison.expected.table.creation_time().map_or(0, |column| column.max_lead_micros);
         let undelivered_times =

@@ -10,12 +10,15 @@ use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
 
-/// The delay between two checks. The duration of the last check is added, to limit the load on the server.
+/// The delay between two checks. The duration of the last check is added, to limit the load on the
+/// server.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// After this time without progress, the wait fails, so that the resend can report what it is waiting for.
+/// After this time without progress, the wait fails, so that the resend can report what it is
+/// waiting for.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until every row that the table has now is settled. Fails with a transient error if the relay stalls.
+/// Waits until every row that the table has now is settled. Fails with a transient error if the
+/// relay stalls.
 pub(super) async fn until_delivered(
     session: &SqlSession,
     slot: &str,
@@ -37,8 +40,9 @@ pub(super) async fn until_delivered(
             return Ok(());
         }
 
-        // The deadline is extended whenever the relay's stored position advances. That does not apply to a pinned table, which keeps
-        // its own progress, so that the relay's position says nothing about it.
+        // The deadline is extended whenever the relay's stored position advances. That does not
+        // apply to a pinned table, which keeps its own progress, so that the relay's
+        // position says nothing about it.
         let position = state.checkpoint.position;
         let has_advanced = last_position.is_none_or(|last| position > last);
         last_position = Some(position);

@@ -7,8 +7,8 @@ use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
 
-/// Returns an SQL expression for a role's value as an operator would type it. The cast to `text` yields `true` instead
-/// of `t`, and removes the padding of a `char(n)`.
+/// Returns an SQL expression for a role's value as an operator would type it. The cast to `text`
+/// yields `true` instead of `t`, and removes the padding of a `char(n)`.
 fn role_text(shape: &Shape, role: Role) -> String {
     match shape.role(role) {
         RoleSource::Column(index) => {
@@ -30,8 +30,9 @@ pub(super) fn includes_table(filter: &ResendFilter, name: &TableName) -> bool {
 
 /// Returns the SQL condition for the events of `table` that match `filter`.
 ///
-/// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and `key_parts` are the
-/// parts of the ordering key as text. Without a `time_column`, a filter by time matches nothing.
+/// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and
+/// `key_parts` are the parts of the ordering key as text. Without a `time_column`, a filter by time
+/// matches nothing.
 pub(super) fn filter_condition(
     table: &Table,
     is_event: &str,
@@ -52,12 +53,14 @@ pub(super) fn filter_condition(
         conditions.push(SelectedRow::condition(rows, table));
     }
     if !ids.is_empty() {
-        // IDs are compared as text, because the same filter applies to tables whose IDs have different types.
+        // IDs are compared as text, because the same filter applies to tables whose IDs have
+        // different types.
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
         conditions.push(format!("{} IN ({})", role_text(shape, Role::Id), ids.join(", ")));
     }
     if let Some(key) = key {
-        // The operator gives either the aggregate ID, or all parts of the ordering key joined with `/`.
+        // The operator gives either the aggregate ID, or all parts of the ordering key joined with
+        // `/`.
         let key = literal(key);
         let id = role_text(shape, Role::AggregateId);
         let key_parts = key_parts.join(", ");

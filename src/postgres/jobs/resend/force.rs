@@ -1,4 +1,5 @@
-//! Implements `resend --cancel --force`, which ends a canceled resend job without waiting for its relay.
+//! Implements `resend --cancel --force`, which ends a canceled resend job without waiting for its
+//! relay.
 //!
 //! The keys of the job's open range are recorded as incomplete: individually if possible, and
 //! otherwise as a whole table.
@@ -18,8 +19,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
 
-/// How many times to list the keys of the open range. They are read without a lock, so the relay may reserve further
-/// ones meanwhile. If that happens every time, the whole table is recorded as incomplete.
+/// How many times to list the keys of the open range. They are read without a lock, so the relay
+/// may reserve further ones meanwhile. If that happens every time, the whole table is recorded as
+/// incomplete.
 const MAX_LISTING_ATTEMPTS: usize = 3;
 
 /// Ends the canceled job of the relay that has this `slot`, unless the job has already ended.
@@ -28,7 +30,8 @@ pub async fn force_cancel(
     config: &Config<PostgresConfig>,
     slot: &str,
 ) -> Result<(), Failure> {
-    // This identifier is stored with each table OID, because a restore into another database changes the OIDs.
+    // This identifier is stored with each table OID, because a restore into another database
+    // changes the OIDs.
     let database = incomplete::database_id(session).await?;
     let mut router = Router::new(config);
     let read_canceled_job = async || {
@@ -83,7 +86,8 @@ pub async fn force_cancel(
 
 /// Returns the tables that may have partly sent keys.
 fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
-    // A job with `--only` resends just the selected events, without the later ones of their keys, so no key counts as incomplete.
+    // A job with `--only` resends just the selected events, without the later ones of their keys,
+    // so no key counts as incomplete.
     if job.only {
         return Vec::new();
     }
@@ -104,8 +108,8 @@ fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout
         .collect()
 }
 
-/// Returns an entry for each ordering key in the open range, or `None` if there is no such range or its keys cannot all
-/// be listed.
+/// Returns an entry for each ordering key in the open range, or `None` if there is no such range or
+/// its keys cannot all be listed.
 async fn incomplete_key_entries(
     session: &SqlSession,
     router: &mut Router,
@@ -131,13 +135,16 @@ async fn incomplete_key_entries(
         return None;
     }
 
-    // Each key's entry is a copy of this entry for the whole table, with the key and its missing events filled in.
+    // Each key's entry is a copy of this entry for the whole table, with the key and its missing
+    // events filled in.
     let base =
         job.incomplete_table_entry(stored_table, &layout.database, slot, IncompleteCause::Canceled);
-    // For each key, find the ID of its first missing event and the place of its last one. The rows are sorted by key and place.
+    // For each key, find the ID of its first missing event and the place of its last one. The rows
+    // are sorted by key and place.
     let mut missing = BTreeMap::new();
     for row in rows {
-        // The key at the cursor may also have undelivered events before the cursor, which `layout.missing` lists for each destination.
+        // The key at the cursor may also have undelivered events before the cursor, which
+        // `layout.missing` lists for each destination.
         let earlier = if row.key == cursor.key {
             layout.missing.iter().min_by_key(|events| events.place)
         } else {

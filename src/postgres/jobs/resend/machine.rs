@@ -1,8 +1,8 @@
 //! Runs the jobs of `pgoutbox resend`, as a pure state machine.
 //!
-//! A consumer that receives a key's old events again has outdated state until the newest one follows. So once a job has sent any
-//! event of an ordering key, it either *completes* the key by sending all later ones, or records it as *incomplete* for the
-//! operator.
+//! A consumer that receives a key's old events again has outdated state until the newest one
+//! follows. So once a job has sent any event of an ordering key, it either *completes* the key by
+//! sending all later ones, or records it as *incomplete* for the operator.
 //!
 //! The worker calls [`ResendMachine::next_step`], performs that step, and passes its result back.
 //!
@@ -69,12 +69,14 @@ pub struct ResendMachine {
     /// The job in progress, if any.
     run: Option<JobRun>,
     incomplete_list: IncompleteList,
-    /// The sequence number of the last event that was handed to the core, which reports each outcome under that number.
+    /// The sequence number of the last event that was handed to the core, which reports each
+    /// outcome under that number.
     last_ticket: ResendTicket,
     /// Whether a new job may have been stored since the last load.
     must_load: bool,
-    /// Whether the next step must be a `Watch` without keys. That makes the core drop the watched keys and queued events of an
-    /// ended job, and gives it the current list of incomplete keys.
+    /// Whether the next step must be a `Watch` without keys. That makes the core drop the watched
+    /// keys and queued events of an ended job, and gives it the current list of incomplete
+    /// keys.
     must_reset_watch: bool,
     /// Whether the current step accesses the stored state, as opposed to an outbox table.
     step_uses_store: bool,
@@ -84,7 +86,8 @@ pub struct ResendMachine {
 }
 
 impl ResendMachine {
-    /// Creates the machine from the `job` and the `entries` of incomplete keys that are stored when the session starts.
+    /// Creates the machine from the `job` and the `entries` of incomplete keys that are stored when
+    /// the session starts.
     pub fn new(
         slot: String,
         limits: ResendLimits,
@@ -110,7 +113,8 @@ impl ResendMachine {
     }
 
     /// Prepares to run the stored job, unless there is none or it has ended.
-    /// `origin` says whether the job was inherited from an earlier session, or submitted during this one.
+    /// `origin` says whether the job was inherited from an earlier session, or submitted during
+    /// this one.
     fn run_if_open(
         &self,
         job: Option<ResendJob>,
@@ -142,7 +146,8 @@ impl ResendMachine {
         step
     }
 
-    /// Returns the hashes of the incomplete ordering keys, each with the destination at which a live event would complete it.
+    /// Returns the hashes of the incomplete ordering keys, each with the destination at which a
+    /// live event would complete it.
     pub fn incomplete_keys(&self) -> Vec<(u64, String)> {
         self.incomplete_list.awaiting_live_events()
     }
@@ -158,7 +163,8 @@ impl ResendMachine {
 
     /// Takes the core's report about a resent or live event.
     pub fn on_report(&mut self, report: ResendReport, now: Instant) {
-        // The destination has acknowledged a live event, so it has the key's newest event, and the key is no longer incomplete there.
+        // The destination has acknowledged a live event, so it has the key's newest event, and the
+        // key is no longer incomplete there.
         if let ResendReport::LiveAck(key, destination) = &report {
             self.incomplete_list.on_live_ack(*key, destination);
         }
@@ -204,14 +210,16 @@ impl ResendMachine {
         }
     }
 
-    /// Takes the IDs of the rows of the batch's keys. Unless `has_all_rows` is set, that list was cut off at its size limit.
+    /// Takes the IDs of the rows of the batch's keys. Unless `has_all_rows` is set, that list was
+    /// cut off at its size limit.
     pub fn on_rows(&mut self, rows: Vec<ResendRow>, has_all_rows: bool) {
         if let Some(run) = &mut self.run {
             run.on_rows(rows, has_all_rows, &self.incomplete_list);
         }
     }
 
-    /// Takes the rows that a `Read` step has fetched, with `None` for a deleted one, and returns the page for the core.
+    /// Takes the rows that a `Read` step has fetched, with `None` for a deleted one, and returns
+    /// the page for the core.
     pub fn on_read(&mut self, rows: Vec<Option<ReadRow>>, now: Instant) -> ResendPage {
         match &mut self.run {
             Some(run) => run.on_read(rows, &mut self.last_ticket, now),
@@ -219,7 +227,8 @@ impl ResendMachine {
         }
     }
 
-    /// Handles a successful save. `state` says whether the save found the stored job running, canceled by an operator, or ended.
+    /// Handles a successful save. `state` says whether the save found the stored job running,
+    /// canceled by an operator, or ended.
     pub fn on_saved(&mut self, state: JobState, now: Instant) {
         self.incomplete_list.on_saved();
         self.store_errors = 0;
@@ -231,7 +240,8 @@ impl ResendMachine {
         }
     }
 
-    /// Handles a failed step. The job handles failed queries on its tables, and a load or save is retried with backoff.
+    /// Handles a failed step. The job handles failed queries on its tables, and a load or save is
+    /// retried with backoff.
     pub fn on_error(&mut self, failure: &Failure, now: Instant) {
         if !self.step_uses_store
             && let Some(run) = &mut self.run

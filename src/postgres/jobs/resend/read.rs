@@ -14,8 +14,8 @@ use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
 use crate::primitives::failure::Failure;
 
 impl ResendTable {
-    /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in the same order, and has
-    /// `None` for a deleted row.
+    /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in
+    /// the same order, and has `None` for a deleted row.
     pub(super) async fn read_rows(
         &self,
         session: &SqlSession,
@@ -29,14 +29,17 @@ impl ResendTable {
             return Ok(vec![None; ids.len()]);
         }
 
-        // The query finds each row's position in `wanted`. It matches on `key:id`, because an ID may be unique only within
-        // its key.
+        // The query finds each row's position in `wanted`. It matches on `key:id`, because an ID
+        // may be unique only within its key.
         let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
         let id = escape_identifier(&table.id_column);
         let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
-        // `select_rows_sql` selects the table's columns and two more values, which become fields of each row of the page:
-        // - The page's sort key becomes `row.place`. Despite that name, it is the row's position in `wanted` here.
-        // - An arbitrary text becomes `row.identity`. Here, it carries the row's place within its key.
+        // `select_rows_sql` selects the table's columns and two more values, which become fields of
+        // each row of the page:
+        // - The page's sort key becomes `row.place`. Despite that name, it is the row's position in
+        //   `wanted` here.
+        // - An arbitrary text becomes `row.identity`. Here, it carries the row's place within its
+        //   key.
         let place_as_text = format!("{place}::text");
         let sql = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
@@ -51,8 +54,9 @@ impl ResendTable {
             .read(session, table, no_server_restart_check, limits)
             .await?;
 
-        // If the page has reached its byte limit, `cut_at` is the position of its last row. Positions are counted from 1, so that is
-        // also the number of wanted rows that the page covers.
+        // If the page has reached its byte limit, `cut_at` is the position of its last row.
+        // Positions are counted from 1, so that is also the number of wanted rows that the
+        // page covers.
         let count =
             page.cut_at().map_or(ids.len(), |position| usize::try_from(position).unwrap_or(1));
         let mut found = HashMap::<_, Vec<ReadRow>>::new();
@@ -77,9 +81,11 @@ impl ResendTable {
             });
         }
 
-        // Pair each wanted row with a row that was read. Usually there is one candidate, but several rows of a key can share an ID.
-        // The candidate at the listed place is then preferred, and is removed so that it is not used twice. Without such a candidate, the
-        // newest is used. The last candidate is never removed, or a further wanted row with this ID would be reported as deleted.
+        // Pair each wanted row with a row that was read. Usually there is one candidate, but
+        // several rows of a key can share an ID. The candidate at the listed place is then
+        // preferred, and is removed so that it is not used twice. Without such a candidate, the
+        // newest is used. The last candidate is never removed, or a further wanted row with this ID
+        // would be reported as deleted.
         let take_match = |row: &ResendRow| {
             let candidates = found.get_mut(&(row.key, row.id.clone()))?;
             match candidates.iter().position(|it| it.place == row.place) {

@@ -1,12 +1,13 @@
-//! Hashes a table's routes, so that a resend can detect that they have changed between two sessions.
+//! Hashes a table's routes, so that a resend can detect that they have changed between two
+//! sessions.
 
 use ring::digest::{Context, SHA256};
 
 use crate::config::{Config, MatchConfig, PostgresConfig, SinkConfig, TargetConfig};
 use crate::postgres::replication::quote::TableName;
 
-/// Returns, for each route of the table, a hash of the settings that decide the destination and the message key. The job
-/// stores only these hashes, because templates can contain secrets.
+/// Returns, for each route of the table, a hash of the settings that decide the destination and the
+/// message key. The job stores only these hashes, because templates can contain secrets.
 pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -> Vec<u32> {
     let table = table.to_string();
     let routes = config.routes.iter().filter(|it| it.matches_table(&table));
@@ -32,7 +33,8 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
             {
                 add(&address(sink));
             }
-            // These are the templates of the destination and the message key. Their encoding is the same in every release.
+            // These are the templates of the destination and the message key. Their encoding is the
+            // same in every release.
             for (template, _is_destination) in route.target.templates() {
                 add(&template.stable_encoding());
             }

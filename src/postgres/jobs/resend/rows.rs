@@ -36,10 +36,12 @@ use crate::routing::{KeyColumns, Router, ordering_hash};
 
 /// A longer part of an ordering key is truncated in the list of incomplete keys.
 const MAX_KEY_PART_LENGTH: usize = 500;
-/// How many rows one query lists. Rows that share the last one's key and place are included beyond this limit.
+/// How many rows one query lists. Rows that share the last one's key and place are included beyond
+/// this limit.
 const MAX_LISTED_ROWS: usize = 50_000;
 
-/// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than one statement.
+/// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than
+/// one statement.
 const SEARCH_LIMITS: Limits = Limits::INHERITED
     .with(QuerySetting::NoRowSecurity)
     .with_statement(Duration::from_secs(60 * 60))
@@ -49,7 +51,8 @@ const SEARCH_LIMITS: Limits = Limits::INHERITED
 #[derive(Clone, Debug)]
 pub struct ResendTable {
     pub table: Arc<Table>,
-    /// The SQL condition for the rows that are this relay's events, regardless of the operator's filter.
+    /// The SQL condition for the rows that are this relay's events, regardless of the operator's
+    /// filter.
     are_events: String,
     /// Whether it is known in which order the rows of a key were written.
     pub has_order: bool,
@@ -59,8 +62,8 @@ pub struct ResendTable {
     only: bool,
     /// The *parts* of the ordering key, each of which is a column or a member of a JSON column.
     key_columns: KeyColumns,
-    /// The SQL expression for the number of a row's key. A row without an ordering key has a number
-    /// of its own.
+    /// The SQL expression for the number of a row's key. A row without an ordering key has a
+    /// number of its own.
     pub key: String,
     /// The SQL expression for a row's place.
     pub(super) place: String,
@@ -81,8 +84,9 @@ struct FoundKey {
 }
 
 impl ResendTable {
-    /// Describes all outbox tables, sorted by name. `only` is the option `--only`. A table whose events wait for a missing column
-    /// is an error if `filter` includes it, and is otherwise omitted.
+    /// Describes all outbox tables, sorted by name. `only` is the option `--only`. A table whose
+    /// events wait for a missing column is an error if `filter` includes it, and is otherwise
+    /// omitted.
     pub async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -122,8 +126,9 @@ impl ResendTable {
         Ok(select_tables(&catalog)?.into_iter().map(describe).collect())
     }
 
-    /// Describes all outbox tables for a stored job. If the job's current table was renamed, the filter is adapted to the
-    /// new name. `database` identifies the connected database, because stored OIDs from another one are meaningless.
+    /// Describes all outbox tables for a stored job. If the job's current table was renamed, the
+    /// filter is adapted to the new name. `database` identifies the connected database, because
+    /// stored OIDs from another one are meaningless.
     pub(super) async fn of_job(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -152,7 +157,8 @@ impl ResendTable {
         {
             let mut filter = job.filter.clone();
             let Self { table, are_events, key_columns, .. } = renamed.clone();
-            // The filter can name a table in `table`, and in each of the individually selected `rows`.
+            // The filter can name a table in `table`, and in each of the individually selected
+            // `rows`.
             let tables_of_rows = filter.rows.iter_mut().flatten().map(|row| &mut row.table);
             for name in tables_of_rows.chain(&mut filter.table) {
                 // The filter can name a table with or without its schema.
@@ -178,7 +184,8 @@ impl ResendTable {
         Ok(tables)
     }
 
-    /// Fails if the table has lost a column that the filter uses. The job would otherwise silently omit the remaining rows.
+    /// Fails if the table has lost a column that the filter uses. The job would otherwise silently
+    /// omit the remaining rows.
     fn require_columns(&self, filter: &ResendFilter) -> Result<(), Failure> {
         let lacks =
             |role| matches!(self.table.shape.role(role), RoleSource::Null | RoleSource::Missing);
@@ -195,8 +202,8 @@ impl ResendTable {
         .fix(format!("restore the column, or `{RESEND} --cancel`")))
     }
 
-    /// Returns what a job stores about this table. Its cursor is valid only while the `signature`, the SQL that sorts the
-    /// rows, stays the same.
+    /// Returns what a job stores about this table. Its cursor is valid only while the `signature`,
+    /// the SQL that sorts the rows, stays the same.
     pub(super) fn layout(&self) -> TableLayout {
         let mut signature = format!("{}, {}", self.key, self.place);
         // The same SQL sorts differently once another column has taken one of its names.
@@ -263,8 +270,9 @@ impl ResendTable {
         format!("WHERE {}", self.condition)
     }
 
-    /// Returns the next batch of keys after `cursor`, which is empty at the end of the table. A partly sent key comes first,
-    /// even if the rows that matched the filter have since been sent or deleted.
+    /// Returns the next batch of keys after `cursor`, which is empty at the end of the table. A
+    /// partly sent key comes first, even if the rows that matched the filter have since been
+    /// sent or deleted.
     pub async fn next_keys(
         &self,
         session: &SqlSession,
@@ -282,7 +290,8 @@ impl ResendTable {
             // The cursor is within a key, whose remaining rows are wanted too.
             ResendCursor { key: last, place: reached, .. } => {
                 let rest = format!("{key} = {last} AND {place} > {reached}");
-                // Without `--only`, a key's later events are resent even if they do not match the filter.
+                // Without `--only`, a key's later events are resent even if they do not match the
+                // filter.
                 let wanted = if self.only { condition } else { &self.are_events };
                 let rest = format!("{rest} AND ({wanted})");
                 format!("({condition}) AND {key} > {last} OR {rest}")
@@ -325,8 +334,8 @@ impl ResendTable {
         ResendKey { key, ordering_key, parts, first_place: first }
     }
 
-    /// Lists the rows to resend for these keys, sorted by key and place. The flag is `true` if the list is complete, and
-    /// `false` if it has reached `MAX_LISTED_ROWS`.
+    /// Lists the rows to resend for these keys, sorted by key and place. The flag is `true` if the
+    /// list is complete, and `false` if it has reached `MAX_LISTED_ROWS`.
     pub async fn list_rows(
         &self,
         session: &SqlSession,
@@ -339,9 +348,10 @@ impl ResendTable {
             format!("'{{{}}}'::bigint[]", numbers.join(","))
         };
 
-        // The query takes each key's rows from its first selected place on. The rows of one transaction share a place if that
-        // is their creation time. `WITH TIES` keeps them together, and `tie` sorts them by a numeric ID,
-        // or else by their inserting statement and physical location.
+        // The query takes each key's rows from its first selected place on. The rows of one
+        // transaction share a place if that is their creation time. `WITH TIES` keeps them
+        // together, and `tie` sorts them by a numeric ID, or else by their inserting
+        // statement and physical location.
         let sql = format!(
             "SELECT key, place, id
              FROM (SELECT its.key, its.place, its.id, its.tie

@@ -1,5 +1,5 @@
-//! Describes the open resend and the incomplete keys for `pgoutbox status` and the alerts, and tells the operator how to repair
-//! those keys.
+//! Describes the open resend and the incomplete keys for `pgoutbox status` and the alerts, and
+//! tells the operator how to repair those keys.
 
 use std::collections::HashSet;
 
@@ -19,7 +19,8 @@ pub struct OpenResend {
     pub events: u64,
     pub sent: u64,
     pub is_canceled: bool,
-    /// The failure that the resend is retrying, with its fix. An event that is queued for a paused sink causes none.
+    /// The failure that the resend is retrying, with its fix. An event that is queued for a paused
+    /// sink causes none.
     pub waiting_for: Option<String>,
 }
 
@@ -30,7 +31,8 @@ impl OpenResend {
             return None;
         }
         Some(Self {
-            // A resend also repeats the events that are written to its keys while it runs, so it can exceed its plan.
+            // A resend also repeats the events that are written to its keys while it runs, so it
+            // can exceed its plan.
             events: job.events.max(job.progress.sent),
             sent: job.progress.sent,
             is_canceled: job.is_canceled,
@@ -92,8 +94,8 @@ impl IncompleteStatus {
         };
 
         let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
-        // Another resend can deliver the missing events, with two exceptions: the routes changed during the resend (`Rerouted`), or
-        // the row of the key's newest event was deleted.
+        // Another resend can deliver the missing events, with two exceptions: the routes changed
+        // during the resend (`Rerouted`), or the row of the key's newest event was deleted.
         let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {
             format!("fix the cause, then `{RESEND} --incomplete`")
         } else if self.0.iter().any(|it| it.cause == IncompleteCause::Rerouted) {

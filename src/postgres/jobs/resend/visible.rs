@@ -1,7 +1,9 @@
-//! Keeps a resend from reading a table before queries see the events that the slot has already streamed.
+//! Keeps a resend from reading a table before queries see the events that the slot has already
+//! streamed.
 //!
-//! A slot sends a transaction as soon as its commit is flushed, but queries see it only after a synchronous standby has
-//! confirmed it. A resend that missed such an event would send only the key's older events, so consumers would get an old one last.
+//! A slot sends a transaction as soon as its commit is flushed, but queries see it only after a
+//! synchronous standby has confirmed it. A resend that missed such an event would send only the
+//! key's older events, so consumers would get an old one last.
 
 use std::time::Duration;
 
@@ -16,13 +18,16 @@ use crate::primitives::sabotage;
 /// The backoff between two snapshots. With a healthy standby, the first delay is usually enough.
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
-/// After this time the wait fails, so that the job stores the reason and notices a cancellation before it retries.
+/// After this time the wait fails, so that the job stores the reason and notices a cancellation
+/// before it retries.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The running transactions that have written to table `$1`, or to one of its partitions or children. Each holds its locks until
-/// queries see its commit. Unlike `pg_stat_activity`, `pg_locks` needs no privilege.
+/// The running transactions that have written to table `$1`, or to one of its partitions or
+/// children. Each holds its locks until queries see its commit. Unlike `pg_stat_activity`,
+/// `pg_locks` needs no privilege.
 ///
-/// `written` is a writer's lock on one of these tables. `own` is the lock that it holds on its own transaction ID, which reveals that ID.
+/// `written` is a writer's lock on one of these tables. `own` is the lock that it holds on its own
+/// transaction ID, which reveals that ID.
 const RUNNING_WRITERS: &str = "
 WITH RECURSIVE tree (relid) AS (
   SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid
@@ -35,11 +40,13 @@ WHERE own.locktype = 'transactionid' AND own.mode = 'ExclusiveLock'
   AND written.mode = 'RowExclusiveLock' AND written.relation IN (SELECT relid FROM tree)
   AND written.database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// The transactions that may have written to the table with this OID, and may be waiting for a synchronous standby.
+/// The transactions that may have written to the table with this OID, and may be waiting for a
+/// synchronous standby.
 ///
-/// The core gives a resend the IDs of the transactions that were streamed most recently in this session. That is not enough, because
-/// an older commit can still be waiting. Without privileges, a query cannot distinguish a waiting commit from an open transaction, so
-/// this returns both kinds. It returns nothing if the server has no synchronous standbys.
+/// The core gives a resend the IDs of the transactions that were streamed most recently in this
+/// session. That is not enough, because an older commit can still be waiting. Without privileges, a
+/// query cannot distinguish a waiting commit from an open transaction, so this returns both kinds.
+/// It returns nothing if the server has no synchronous standbys.
 pub(super) async fn possibly_waiting_writers(
     session: &SqlSession,
     table: u32,

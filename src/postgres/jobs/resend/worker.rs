@@ -1,8 +1,10 @@
-//! Executes the steps of the [resend state machine](super::machine) in a background task, on a connection of its own.
+//! Executes the steps of the [resend state machine](super::machine) in a background task, on a
+//! connection of its own.
 //!
-//! The worker runs the queries, sends *orders* to the relay's core, and passes the core's *reports* back to the machine.
-//! An order either carries events to resend, or has the core *watch* some keys and report their new events. The worker
-//! ends with the relay's session, or when another instance has taken over the slot.
+//! The worker runs the queries, sends *orders* to the relay's core, and passes the core's *reports*
+//! back to the machine. An order either carries events to resend, or has the core *watch* some keys
+//! and report their new events. The worker ends with the relay's session, or when another instance
+//! has taken over the slot.
 
 use std::sync::Arc;
 
@@ -63,8 +65,9 @@ pub async fn start(
     let config = config.clone();
     let (sender, reports) = mpsc::channel(MAX_REPORTS);
     Ok(Resender::spawn(|orders, wake| {
-        // An incomplete key becomes complete when its destination acknowledges a new event. The core must therefore know these keys
-        // before the session's first acknowledgement. This request watches no other key, and its reply is discarded.
+        // An incomplete key becomes complete when its destination acknowledges a new event. The
+        // core must therefore know these keys before the session's first acknowledgement.
+        // This request watches no other key, and its reply is discarded.
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
@@ -145,7 +148,8 @@ impl ResendWorker {
             ResendStep::Load => {
                 let session = session.get().await?;
                 let job = resend_job::read(session, &holder.slot).await?;
-                // A replaced instance must not adopt its successor's job, or its old events could arrive after a key's newest one.
+                // A replaced instance must not adopt its successor's job, or its old events could
+                // arrive after a key's newest one.
                 resend_job::check_epoch(session, holder).await?;
                 machine.on_loaded(job, incomplete::read(session, set).await?, Instant::now());
             }
@@ -200,7 +204,8 @@ impl ResendWorker {
                 let page = machine.on_read(rows, Instant::now());
                 orders.send(ResendOrder::Send(page)).await.map_err(|_| session_ended())?;
             }
-            // Nothing has changed since the last save, so a read is enough to learn whether the job was canceled or ended.
+            // Nothing has changed since the last save, so a read is enough to learn whether the job
+            // was canceled or ended.
             ResendStep::Save(Some(job), edits)
                 if edits.is_empty() && self.last_saved_job.as_ref() == Some(&job) =>
             {
@@ -231,7 +236,8 @@ impl ResendWorker {
         Ok(())
     }
 
-    /// Waits for a report, a wake-up or the deadline. Without a deadline no job is running, so the connection is closed.
+    /// Waits for a report, a wake-up or the deadline. Without a deadline no job is running, so the
+    /// connection is closed.
     async fn wait(&mut self, deadline: Option<Instant>) {
         if deadline.is_none() {
             self.session.close();
@@ -260,7 +266,8 @@ fn log_progress(journal: &Journal, last_saved: Option<&ResendJob>, job: &ResendJ
     }
 }
 
-/// Returns the failure for a closed channel to the core. It has the code of a takeover, so that the worker ends.
+/// Returns the failure for a closed channel to the core. It has the code of a takeover, so that the
+/// worker ends.
 fn session_ended() -> Failure {
     Failure::transient("the relay session has ended").code(EPOCH_LOST)
 }

@@ -28,14 +28,16 @@ use crate::report::cleaning::HoldReason;
 
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(3600);
-/// How many rounds run within the shortest retention period (`keep`), so that rows outlive it by only a small fraction.
+/// How many rounds run within the shortest retention period (`keep`), so that rows outlive it by
+/// only a small fraction.
 const ROUNDS_PER_RETENTION_PERIOD: u32 = 24;
 
-/// How often a standby checks whether it has taken over. The first round waits this long too, because a starting
-/// instance may turn out to be a standby.
+/// How often a standby checks whether it has taken over. The first round waits this long too,
+/// because a starting instance may turn out to be a standby.
 const STANDBY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest wait for the next round after a table was locked, or was first seen with unprocessed expired rows.
+/// The longest wait for the next round after a table was locked, or was first seen with unprocessed
+/// expired rows.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The backoff after a round that failed as a whole.
@@ -49,7 +51,8 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// Spawns the task on the current runtime. A standby instance leaves the cleaning to the active one.
+    /// Spawns the task on the current runtime. A standby instance leaves the cleaning to the active
+    /// one.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
@@ -57,7 +60,8 @@ impl Cleaner {
         is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let mut task = JoinSet::new();
-        // A relay without a configured slot name stores no state, so it cannot know which rows are processed.
+        // A relay without a configured slot name stores no state, so it cannot know which rows are
+        // processed.
         if let Some(slot) = config.source.slot.clone() {
             let work = CleanerTask {
                 config: config.clone(),
@@ -165,7 +169,8 @@ impl CleanerTask {
         Ok(interval.unwrap_or(max_interval).clamp(MIN_ROUND_INTERVAL, max_interval))
     }
 
-    /// Creates the missing daily partitions, if the table uses them. Returns whether tomorrow's is still missing.
+    /// Creates the missing daily partitions, if the table uses them. Returns whether tomorrow's is
+    /// still missing.
     async fn create_upcoming_partitions(&mut self, table: &TableName) -> Result<bool, Failure> {
         let session = self.session.get().await?;
         let Some(missing) = MissingPartitions::find(session, table).await? else {
@@ -190,8 +195,8 @@ impl CleanerTask {
         Ok(MissingPartitions::find(session, table).await?.is_some_and(|missing| missing.tomorrow))
     }
 
-    /// Deletes the table's expired rows. Returns `None` if the table has no retention, does not exist, is managed by
-    /// pg_partman, or is being cleaned by another process.
+    /// Deletes the table's expired rows. Returns `None` if the table has no retention, does not
+    /// exist, is managed by pg_partman, or is being cleaned by another process.
     async fn clean(&mut self, config: &TableConfig) -> Result<Option<CleaningReport>, Failure> {
         let Some(retention) = &config.retention else { return Ok(None) };
         let (session, mut verified_generation) = self.session.get_with_generation().await?;
@@ -230,12 +235,13 @@ impl CleanerTask {
 
         let report = cleaning.report;
         self.metrics.cleaning.partitions_dropped.inc_by(report.partitions.len() as u64);
-        // Any final step other than `Done` means that another process is cleaning the table, and will finish the work.
+        // Any final step other than `Done` means that another process is cleaning the table, and
+        // will finish the work.
         Ok((step == CleaningStep::Done).then_some(report))
     }
 
-    /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A transient failure other
-    /// than a lock timeout is returned, and ends the round.
+    /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A
+    /// transient failure other than a lock timeout is returned, and ends the round.
     fn on_table_failure(
         &mut self,
         table: &TableName,
@@ -274,8 +280,8 @@ impl CleanerTask {
             info!(%table, rows, ?partitions, "deleted expired rows");
         }
 
-        // Unprocessed rows cause a warning only when they are seen for the second time. A relay that has just started may
-        // merely not have stored its progress yet.
+        // Unprocessed rows cause a warning only when they are seen for the second time. A relay
+        // that has just started may merely not have stored its progress yet.
         if held_back.iter().all(|it| it.reason != HoldReason::Unprocessed) {
             self.tables_with_backlog.remove(table);
         } else if self.tables_with_backlog.insert(table.clone()) {
@@ -303,7 +309,8 @@ impl CleanerTask {
         }
     }
 
-    /// Remembers `text` as the latest warning, and returns whether it differs from the previous one.
+    /// Remembers `text` as the latest warning, and returns whether it differs from the previous
+    /// one.
     fn warning_has_changed(
         &mut self,
         table: &TableName,

@@ -1,7 +1,8 @@
-//! Lists the expired partitions and creates the upcoming ones, for tables that `init --partitioned` has partitioned by day.
+//! Lists the expired partitions and creates the upcoming ones, for tables that `init --partitioned`
+//! has partitioned by day.
 //!
-//! The relay's database role does not own the table. It creates and drops partitions through two functions that `init`
-//! has installed for that specific table (`migrations/0009_partitions.sql`).
+//! The relay's database role does not own the table. It creates and drops partitions through two
+//! functions that `init` has installed for that specific table (`migrations/0009_partitions.sql`).
 
 use std::time::Duration;
 
@@ -23,8 +24,9 @@ const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
 /// How long the scan of a larger default partition may block its writers.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Defines `leaf`: the partitions of table `$1`, with their sizes and bounds. `is_rest` identifies the default partition.
-/// The bounds are parsed from their text, which is in the SQL session's time zone, UTC.
+/// Defines `leaf`: the partitions of table `$1`, with their sizes and bounds. `is_rest` identifies
+/// the default partition. The bounds are parsed from their text, which is in the SQL session's time
+/// zone, UTC.
 const WITH_PARTITIONS: &str = "\
 WITH leaf AS (
     SELECT class.oid::bigint AS oid,
@@ -45,13 +47,15 @@ SELECT oid, name, is_rest, since::text, until::text FROM leaf
 WHERE is_rest OR until <= now() - $2 * interval '1 second'
 ORDER BY leaf.until";
 
-/// Counts the days from today until `$2` days ahead that have no partition, and tells whether tomorrow is among them.
+/// Counts the days from today until `$2` days ahead that have no partition, and tells whether
+/// tomorrow is among them.
 const COUNT_MISSING_DAYS: &str = "\
 SELECT count(*) AS days, coalesce(bool_or(day = date_trunc('day', now()) + interval '1 day'), false) AS tomorrow
 FROM generate_series(date_trunc('day', now()), now() + $2 * interval '1 day', '1 day') AS day
 WHERE NOT EXISTS (SELECT FROM leaf WHERE since <= day AND until > day)";
 
-/// A partition that may have expired rows: either its whole day has expired, or it is the default partition.
+/// A partition that may have expired rows: either its whole day has expired, or it is the default
+/// partition.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct CleanablePartition {
     pub(super) oid: u32,
@@ -84,8 +88,8 @@ impl CleanablePartition {
             .await
     }
 
-    /// Returns an SQL condition for the partition's rows. It uses the bounds if possible, so that the server can prune the
-    /// other partitions.
+    /// Returns an SQL condition for the partition's rows. It uses the bounds if possible, so that
+    /// the server can prune the other partitions.
     pub(super) fn condition(&self, time_column: &str) -> Condition {
         match (&self.since, &self.until) {
             (Some(since), Some(until)) => Condition::from_sql(format!(
@@ -108,7 +112,8 @@ pub struct MissingPartitions {
 }
 
 impl MissingPartitions {
-    /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
+    /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by
+    /// day.
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
         // Only a table that `init` has partitioned has the partition functions.
         if may_drop_partitions(session, table).await?.is_none() {
@@ -124,8 +129,9 @@ impl MissingPartitions {
 
     /// Creates the missing partitions, and returns their names.
     ///
-    /// Attaching a partition scans the default partition under a lock that blocks its writers. So each day has its own
-    /// transaction, which is limited in time unless the default partition is small.
+    /// Attaching a partition scans the default partition under a lock that blocks its writers. So
+    /// each day has its own transaction, which is limited in time unless the default partition
+    /// is small.
     pub async fn create(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
         let operation = format!("creating partitions of `{table}`");
         let sql = format!(
@@ -140,8 +146,8 @@ impl MissingPartitions {
 
         let mut created = Vec::new();
         for days in 0..=PARTITION_DAYS_AHEAD {
-            // The function creates the missing partitions up to `days` ahead, so each call adds one more day. The typed NULL selects the
-            // overload that belongs to this table.
+            // The function creates the missing partitions up to `days` ahead, so each call adds one
+            // more day. The typed NULL selects the overload that belongs to this table.
             let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
             let rows = match session.query_text_rows(&operation, limits, &sql).await {
                 Err(failure) if is_large && failure.error_code() == Some(CANCELED) => {

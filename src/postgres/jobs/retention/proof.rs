@@ -1,4 +1,5 @@
-//! Compares a table's expired rows with the receipts, before a pass of retention deletes any of them.
+//! Compares a table's expired rows with the receipts, before a pass of retention deletes any of
+//! them.
 //!
 //! An uncompared row needs a receipt, but may have been missed by the comparison, because it
 //! expired, was written or was attached too recently.
@@ -31,7 +32,8 @@ pub(super) struct ReceiptProof {
     pub(super) relays_lacking_receipts: BTreeSet<String>,
     /// Whether the database role may write the list of unaccounted rows.
     may_list: bool,
-    /// Whether `unaccounted` is unreliable, because it has reached its size limit or the table's ID column has changed.
+    /// Whether `unaccounted` is unreliable, because it has reached its size limit or the table's
+    /// ID column has changed.
     must_keep_all_rows: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
     uncompared: Vec<Condition>,
@@ -52,7 +54,8 @@ pub(super) struct KeptRows {
 }
 
 impl ReceiptProof {
-    /// Plans the comparisons. `cleaned_oids` are the tables or partitions from which this pass may delete rows.
+    /// Plans the comparisons. `cleaned_oids` are the tables or partitions from which this pass may
+    /// delete rows.
     pub(super) async fn begin(
         session: &SqlSession,
         table: &CleanedTable,
@@ -62,7 +65,8 @@ impl ReceiptProof {
         let connected_role = None;
         let access = ReceiptAccess::read(session, connected_role).await?;
         let expectations = TableReader::expectations(readers);
-        // `progress.horizon` is the ID of the oldest open transaction. A row is "past" it if that or a later transaction wrote the row.
+        // `progress.horizon` is the ID of the oldest open transaction. A row is "past" it if that
+        // or a later transaction wrote the row.
         let progress = Progress::now(session).await?;
         let mut proof = Self {
             may_list: access == ReceiptAccess::Ready,
@@ -70,7 +74,8 @@ impl ReceiptProof {
             ..Self::default()
         };
         if access == ReceiptAccess::Denied {
-            // Without access to the receipts, cleaning fails if any row needs one or may be listed as unaccounted.
+            // Without access to the receipts, cleaning fails if any row needs one or may be listed
+            // as unaccounted.
             let rows_need_receipts =
                 expectations.iter().any(|it| it.receipts_needed_since.is_some());
             require_unused(session, rows_need_receipts).await?;
@@ -96,8 +101,9 @@ impl ReceiptProof {
 
         for mut expected in expectations {
             let audit_store = AuditStore { session, relay: &expected.relay.clone() };
-            // Rows created before `expired_before` are not compared, because their receipts may have been deleted. The audit lists the
-            // unaccounted ones among them before it advances that time. Reading the time first and the list second thus misses none.
+            // Rows created before `expired_before` are not compared, because their receipts may
+            // have been deleted. The audit lists the unaccounted ones among them before
+            // it advances that time. Reading the time first and the list second thus misses none.
             expected.exempt_before(audit_store.progress().await?.expired_before);
             let listed = audit_store.list_unaccounted().await?;
             // A full list may omit further unaccounted rows.
@@ -108,7 +114,8 @@ impl ReceiptProof {
             let listed_in_table =
                 listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
             for row in listed_in_table {
-                // If the ID column was converted or replaced since then, the listed ID no longer identifies the row to keep.
+                // If the ID column was converted or replaced since then, the listed ID no longer
+                // identifies the row to keep.
                 if row.has_other_id_column(&table.table) {
                     proof.must_keep_all_rows = true;
                 }
@@ -119,7 +126,8 @@ impl ReceiptProof {
             if expected.receipts_needed_since.is_none() {
                 continue;
             }
-            // A row is uncompared if it is in another partition, or if it needs a receipt but is not both expired and stable.
+            // A row is uncompared if it is in another partition, or if it needs a receipt but is
+            // not both expired and stable.
             proof.uncompared.push(Condition::from_sql(format!(
                 "NOT {is_in_known_partition} OR ({is_expired} AND {is_stable}) IS NOT TRUE AND {}",
                 expected.rows_needing_receipt()
@@ -137,7 +145,8 @@ impl ReceiptProof {
         Ok(proof)
     }
 
-    /// Advances the first unfinished comparison by one step. Returns `false` if there was nothing left to compare.
+    /// Advances the first unfinished comparison by one step. Returns `false` if there was nothing
+    /// left to compare.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
@@ -163,7 +172,8 @@ impl ReceiptProof {
         Ok(true)
     }
 
-    /// Returns whether any of `rows` is uncompared. This is checked just before a partition is dropped.
+    /// Returns whether any of `rows` is uncompared. This is checked just before a partition is
+    /// dropped.
     ///
     /// The SQL function `pgoutbox.drop_partition` looks for new rows too, but would miss one that
     /// was inserted with an old value in the `xid` column.
@@ -182,7 +192,8 @@ impl ReceiptProof {
         session.has_rows("checking a partition for new rows", Limits::SCAN, &sql).await
     }
 
-    /// Returns the rows to keep. The result is valid only once [`ReceiptProof::step`] has returned `false`.
+    /// Returns the rows to keep. The result is valid only once [`ReceiptProof::step`] has returned
+    /// `false`.
     pub(super) fn kept_rows(&self, table: &CleanedTable) -> KeptRows {
         let unaccounted = match (self.must_keep_all_rows, &*self.unaccounted) {
             (true, _) => "true".to_owned(),
@@ -202,8 +213,9 @@ impl ReceiptProof {
     }
 }
 
-/// Returns whether any expired row may need a receipt. If receipts are needed only for rows created at or after `expired_at`, none
-/// does, and the scan can be skipped. That reasoning requires that retention and the audit use the same time column.
+/// Returns whether any expired row may need a receipt. If receipts are needed only for rows created
+/// at or after `expired_at`, none does, and the scan can be skipped. That reasoning requires that
+/// retention and the audit use the same time column.
 fn may_have_expired_rows(
     table: &CleanedTable,
     expected: &Expectation,

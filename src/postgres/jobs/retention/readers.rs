@@ -18,8 +18,8 @@ use crate::primitives::advice::{DROP, INIT, RECOVER, STATUS};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{HeldBack, HoldReason};
 
-/// Selects the tables with the OIDs `$1` and all their ancestors, except the cleaned table `$2`. A relay may read the
-/// cleaned table's rows through a parent or a partition.
+/// Selects the tables with the OIDs `$1` and all their ancestors, except the cleaned table `$2`. A
+/// relay may read the cleaned table's rows through a parent or a partition.
 const RELATIVES: &str = "\
 WITH RECURSIVE ancestor (oid) AS (
     SELECT unnest($1::bigint[]::oid[]) UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = oid)
@@ -36,15 +36,18 @@ pub(super) struct TableReader {
     has_source: bool,
     /// The name of its set, if it is one of several shards or a shard that is not active yet.
     set: Option<String>,
-    /// Whether this is a placeholder for a shard of that set without a stored state. It has processed no row.
+    /// Whether this is a placeholder for a shard of that set without a stored state. It has
+    /// processed no row.
     is_missing_shard: bool,
     /// Whether it has pinned the table, because it may have missed rows.
     is_pinned: bool,
     /// An SQL condition for the rows that it no longer needs.
     pub(super) processed: String,
-    /// An SQL condition for the rows that count as processed, but were reset from another status and never sent.
+    /// An SQL condition for the rows that count as processed, but were reset from another status
+    /// and never sent.
     reset: Option<String>,
-    /// The snapshot of its latest progress, as an SQL literal. A row that this snapshot does not see is unprocessed.
+    /// The snapshot of its latest progress, as an SQL literal. A row that this snapshot does not
+    /// see is unprocessed.
     pub(super) snapshot: String,
     /// The rows for which it must have a receipt.
     expected: Expectation,
@@ -67,7 +70,8 @@ impl TableReader {
 
         let relatives = relatives(session, source, table).await?;
         let family = Catalog::of(relatives.into_iter().chain([Arc::clone(table)]));
-        // `family` has the table, its ancestors and its partitions. This closure returns `None` for a relay that reads none of them.
+        // `family` has the table, its ancestors and its partitions. This closure returns `None` for
+        // a relay that reads none of them.
         let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
             // `recorded` is the state as it is stored, and shows which tables the relay reads.
@@ -79,14 +83,16 @@ impl TableReader {
             let reads = |member: &&Arc<Table>| {
                 let has_entry = recorded.entry(member.oid).is_some();
                 if member.oid == table.oid {
-                    // A copied state in an old format does not show which tables its relay reads, so it may read this one.
+                    // A copied state in an old format does not show which tables its relay reads,
+                    // so it may read this one.
                     let has_unknown_tables = !relay.is_trusted && relay.current_state().is_none();
                     is_own
                         || has_entry
                         || recorded.registry.matches(&member.name)
                         || has_unknown_tables
                 } else {
-                    // Only an exact name counts, because a partition that merely matches a pattern is read through its root.
+                    // Only an exact name counts, because a partition that merely matches a pattern
+                    // is read through its root.
                     has_entry || recorded.registry.names.contains(&member.name)
                 }
             };
@@ -134,7 +140,8 @@ impl TableReader {
         let (stored, mut readers): (Vec<_>, Vec<_>) =
             relays.iter().filter_map(|relay| Some((relay, reader(relay)?))).unzip();
 
-        // If a set lacks a shard, nobody knows whether that shard's rows are processed. A placeholder keeps all rows.
+        // If a set lacks a shard, nobody knows whether that shard's rows are processed. A
+        // placeholder keeps all rows.
         if let Some(set) = shards::incomplete_set(&stored, &relays, table)
             && let Some(other) = readers.first()
         {
@@ -161,8 +168,8 @@ impl TableReader {
         sets
     }
 
-    /// Describes the rows that have or had another status, and so may not have been delivered. Returns `None` if the table
-    /// has no status column with such values.
+    /// Describes the rows that have or had another status, and so may not have been delivered.
+    /// Returns `None` if the table has no status column with such values.
     pub(super) fn other_status(readers: &[Self], table: &Table) -> Option<OtherStatus> {
         Some(
             OtherStatus::of(table)?
@@ -170,7 +177,8 @@ impl TableReader {
         )
     }
 
-    /// Explains to the operator why this reader keeps a number of expired `rows` from being deleted.
+    /// Explains to the operator why this reader keeps a number of expired `rows` from being
+    /// deleted.
     pub(super) fn explain_held_rows(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
         if let Self { set: Some(set), is_missing_shard: true, .. } = self {
@@ -220,8 +228,9 @@ impl TableReader {
     }
 }
 
-/// Returns an SQL condition for further rows that a relay may not have sent because of their status, beyond those that
-/// [`TableReader::other_status`] finds. `table` has the status column of the own relay's configuration.
+/// Returns an SQL condition for further rows that a relay may not have sent because of their
+/// status, beyond those that [`TableReader::other_status`] finds. `table` has the status column of
+/// the own relay's configuration.
 fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
         // Until the leftovers are recorded, any `unsent` row may be one that was reset.
@@ -229,9 +238,10 @@ fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Opti
         return state.lacks_leftovers(table).then(|| status_column.is_unmarked_sql());
     }
 
-    // The own relay may have no `unsent` and `sent` values configured, so that `TableReader::other_status` finds nothing. The rows that
-    // another relay has passed over must still be kept, so its leftovers are used. A relay that polls by the status column does not
-    // need that, because it finds a reset row by its status.
+    // The own relay may have no `unsent` and `sent` values configured, so that
+    // `TableReader::other_status` finds nothing. The rows that another relay has passed over
+    // must still be kept, so its leftovers are used. A relay that polls by the status column does
+    // not need that, because it finds a reset row by its status.
     let entry = state.entry(table.oid)?;
     let polls_by_status = entry.mark.is_some();
     if polls_by_status || OtherStatus::of(table).is_some() {
@@ -241,12 +251,13 @@ fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Opti
     conditions.reduce(|all, next| format!("{all} OR {next}"))
 }
 
-/// Returns an SQL condition for the rows of `cleaned` that a relay no longer needs: those that it has processed, and
-/// those in partitions outside the `source_table` that it reads.
+/// Returns an SQL condition for the rows of `cleaned` that a relay no longer needs: those that it
+/// has processed, and those in partitions outside the `source_table` that it reads.
 fn processed_rows(state: &State, source_table: &Table, cleaned: &Table) -> String {
     let outside: Vec<_> =
         cleaned.member_oids.iter().filter(|oid| !source_table.member_oids.contains(oid)).collect();
-    // The rows of the last backfill are still needed while the relay may have to repeat them to restore a key's order.
+    // The rows of the last backfill are still needed while the relay may have to repeat them to
+    // restore a key's order.
     let repeated = state
         .backfill_that_may_repeat(source_table.oid)
         .map_or("false".to_owned(), |it| it.progress.unprocessed_sql(source_table));
@@ -268,7 +279,8 @@ async fn relatives(
         return Ok(Vec::new());
     }
 
-    // Without configured tables, the catalog describes only the given OIDs, and returns them in `unconfigured`.
+    // Without configured tables, the catalog describes only the given OIDs, and returns them in
+    // `unconfigured`.
     let without_tables =
         PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
     let oids = found.iter().map(|row| row.get(0)).collect();

@@ -36,10 +36,12 @@ const SCAN_LIMITS: ScanLimits = ScanLimits {
 /// Deletions need not be durable, because the next pass repeats a DELETE that a crash has undone.
 const ASYNCHRONOUS_COMMIT: &str = "SET LOCAL synchronous_commit = off;";
 
-/// A range of blocks with more deletable rows than this is shortened, unless it already has the minimum length.
+/// A range of blocks with more deletable rows than this is shortened, unless it already has the
+/// minimum length.
 const MAX_ROWS_PER_DELETE: u64 = 5000;
 
-/// Rows per transaction when each needs a subtransaction. More than 64 would slow down every snapshot on the server.
+/// Rows per transaction when each needs a subtransaction. More than 64 would slow down every
+/// snapshot on the server.
 const MAX_SUBTRANSACTIONS: usize = 60;
 
 /// The SQLSTATEs of timeouts and deadlocks.
@@ -59,8 +61,9 @@ pub(super) struct DeletionScan {
     is_expired: Condition,
     /// Selects the rows that every reader has processed, except those in `has_other_status`.
     is_processed: Condition,
-    /// Selects the rows that are still needed. There is one condition for each reader's unprocessed rows, then one for the
-    /// rows that parked events need, and finally one for those that a resend needs.
+    /// Selects the rows that are still needed. There is one condition for each reader's
+    /// unprocessed rows, then one for the rows that parked events need, and finally one for
+    /// those that a resend needs.
     needed: Vec<Condition>,
     /// Selects the rows that may be undelivered because they have, or had, an other status (see
     /// `OtherStatus`).
@@ -77,13 +80,15 @@ pub(super) struct DeletionScan {
     pub(super) has_skipped_blocks: bool,
 }
 
-/// The numbers of expired rows in one or more ranges of blocks, by the reason for which they are kept.
+/// The numbers of expired rows in one or more ranges of blocks, by the reason for which they are
+/// kept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiredRowCounts {
     /// The rows that can be deleted. After a DELETE, this counts those that were.
     pub(super) deletable: u64,
     pub(super) unprocessed: u64,
-    /// One count for each condition in [`DeletionScan::needed`]. A row can be part of several counts.
+    /// One count for each condition in [`DeletionScan::needed`]. A row can be part of several
+    /// counts.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
     /// The rows of a framework's unfinished work.
@@ -123,13 +128,14 @@ enum SweepOutcome {
     Found(ExpiredRowCounts),
     /// The range had too many rows for one DELETE, and is shorter now.
     Shrunk,
-    /// Nothing was deleted, because another process is cleaning the table or the readers' states are outdated.
+    /// Nothing was deleted, because another process is cleaning the table or the readers' states
+    /// are outdated.
     Busy,
 }
 
 impl DeletionScan {
-    /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. `part` is the condition that selects
-    /// their rows from the whole table.
+    /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. `part`
+    /// is the condition that selects their rows from the whole table.
     pub(super) fn new(
         table: &CleanedTable,
         readers: &[TableReader],
@@ -141,7 +147,8 @@ impl DeletionScan {
         let name = table.table.name.sql();
         let processed_by_reader =
             || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
-        // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row by ID, so that row must stay.
+        // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row
+        // by ID, so that row must stay.
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
             escape_identifier(&outbox.id_column),
@@ -181,10 +188,12 @@ impl DeletionScan {
         self.scan.fraction_done()
     }
 
-    /// Counts the expired rows in the next range of blocks and, if a `delete_guard` is given, deletes the deletable ones.
+    /// Counts the expired rows in the next range of blocks and, if a `delete_guard` is given,
+    /// deletes the deletable ones.
     ///
-    /// The sweep's conditions were built from the readers' stored states, which may have become invalid since. The guard is an SQL
-    /// condition that is true while they still apply. Returns `None` if it is false, or if another process is cleaning the table.
+    /// The sweep's conditions were built from the readers' stored states, which may have become
+    /// invalid since. The guard is an SQL condition that is true while they still apply.
+    /// Returns `None` if it is false, or if another process is cleaning the table.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
@@ -199,7 +208,8 @@ impl DeletionScan {
                 if failure.is(SqlState::QUERY_CANCELED)
                     && self.scan.shrink(TIMEOUT_SHRINK_FACTOR) =>
             {
-                // `shrink` has shortened the range, so the next step tries again. It returns `false` at the minimum length.
+                // `shrink` has shortened the range, so the next step tries again. It returns
+                // `false` at the minimum length.
                 return Ok(Some(nothing));
             }
             // These blocks are left to the next pass.
@@ -236,8 +246,9 @@ impl DeletionScan {
             return Ok(SweepOutcome::Shrunk);
         }
 
-        // `RESTORE_SEARCH_PATH_SQL` gives the application's triggers their usual `search_path`. The first result row says whether
-        // the lock and the guard allow the DELETE, and the second has the number of deleted rows.
+        // `RESTORE_SEARCH_PATH_SQL` gives the application's triggers their usual `search_path`. The
+        // first result row says whether the lock and the guard allow the DELETE, and the
+        // second has the number of deleted rows.
         let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
@@ -270,8 +281,8 @@ impl DeletionScan {
         }))
     }
 
-    /// Deletes each deletable row in its own subtransaction, so that one rejected deletion does not undo the others. Returns how
-    /// many rows were deleted, and how many remain.
+    /// Deletes each deletable row in its own subtransaction, so that one rejected deletion does not
+    /// undo the others. Returns how many rows were deleted, and how many remain.
     async fn delete_row_by_row(
         &mut self,
         session: &SqlSession,
@@ -291,7 +302,8 @@ impl DeletionScan {
             let values = chunk.iter().filter_map(|row| {
                 Some(format!("({}::oid, {}::tid)", literal(row.get(0)?), literal(row.get(1)?)))
             });
-            // The block checks each row again, and ignores the error if a constraint or trigger rejects its deletion.
+            // The block checks each row again, and ignores the error if a constraint or trigger
+            // rejects its deletion.
             let body = format!(
                 "DECLARE pgoutbox_row record;
                  BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {guard} LOOP
@@ -321,7 +333,8 @@ impl DeletionScan {
             &self.has_other_status,
             &self.kept.unaccounted.and(&self.is_processed),
             &self.kept.uncompared,
-            // A row is blamed on an open transaction only if it is processed, and not already known to lack a receipt.
+            // A row is blamed on an open transaction only if it is processed, and not already
+            // known to lack a receipt.
             &self
                 .kept
                 .behind_transaction
@@ -367,7 +380,8 @@ impl DeletionScan {
     }
 }
 
-/// Returns whether a constraint (SQLSTATE class 23) or a PL/pgSQL trigger (class P0) has rejected a row.
+/// Returns whether a constraint (SQLSTATE class 23) or a PL/pgSQL trigger (class P0) has rejected a
+/// row.
 fn is_rejection(failure: &Failure) -> bool {
     failure.error_code().is_some_and(|code| code.starts_with("23") || code.starts_with("P0"))
 }

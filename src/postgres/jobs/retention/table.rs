@@ -1,5 +1,5 @@
-//! Inspects an outbox table before it is cleaned: which column gives a row's age, how expired rows are removed, and
-//! whether the relay's database role has the privileges for that.
+//! Inspects an outbox table before it is cleaned: which column gives a row's age, how expired rows
+//! are removed, and whether the relay's database role has the privileges for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +29,10 @@ WHERE class.oid = to_regclass($1)";
 
 /// Returns whether the role may execute `pgoutbox.drop_partition` for table `$2` in schema `$1`.
 ///
-/// `init` creates one overload of that function for each table that it partitions by day, with the table's row type as the first
-/// argument. The query returns no row for any other table. It finds the table by joining the catalogs, which anybody may read, because
-/// resolving the table's name would fail in a schema on which the role has no privilege.
+/// `init` creates one overload of that function for each table that it partitions by day, with the
+/// table's row type as the first argument. The query returns no row for any other table. It finds
+/// the table by joining the catalogs, which anybody may read, because resolving the table's name
+/// would fail in a schema on which the role has no privilege.
 const MAY_DROP_PARTITIONS_SQL: &str = "\
 SELECT has_function_privilege(pg_proc.oid, 'EXECUTE')
 FROM pg_proc
@@ -58,7 +59,8 @@ pub struct CleanedTable {
     pub method: CleaningMethod,
     /// Why deleting the table's rows may harm the application, if it may.
     pub warning: Option<Failure>,
-    /// Whether the relay's role may delete rows and, if the table has daily partitions, drop those.
+    /// Whether the relay's role may delete rows and, if the table has daily partitions, drop
+    /// those.
     may_delete: bool,
     /// The quoted name of the column that says when a row was written.
     pub(super) time_column: String,
@@ -145,7 +147,8 @@ impl CleanedTable {
         }))
     }
 
-    /// Fails, with the necessary `GRANT` as the fix, if the relay's role may not remove the table's rows.
+    /// Fails, with the necessary `GRANT` as the fix, if the relay's role may not remove the table's
+    /// rows.
     pub fn require_privileges(&self, settings: &Settings) -> Result<(), Failure> {
         if self.may_delete || self.method == CleaningMethod::Partman {
             return Ok(());
@@ -168,12 +171,14 @@ impl CleanedTable {
     }
 }
 
-/// Returns the signature of the SQL function that drops partitions of `table`, which must be a quoted name.
+/// Returns the signature of the SQL function that drops partitions of `table`, which must be a
+/// quoted name.
 pub fn drop_partition_signature(table: &str) -> String {
     format!("pgoutbox.drop_partition({table}, regclass, pg_snapshot[], text[])")
 }
 
-/// Returns whether the SQL session may drop the table's partitions, or `None` unless `init` has partitioned it by day.
+/// Returns whether the SQL session may drop the table's partitions, or `None` unless `init` has
+/// partitioned it by day.
 pub(super) async fn may_drop_partitions(
     session: &SqlSession,
     table: &TableName,
@@ -193,7 +198,8 @@ async fn is_managed_by_partman(session: &SqlSession, table: &TableName) -> Resul
         match session.query_one(&operation, &sql, &[&table.to_string()]).await {
             Ok(row) if row.get(0) => return Ok(true),
             Ok(_) => {}
-            // If its configuration is unreadable, pg_partman may manage the table, so the relay leaves it alone.
+            // If its configuration is unreadable, pg_partman may manage the table, so the relay
+            // leaves it alone.
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => return Ok(true),
             Err(failure) => return Err(failure),
         }

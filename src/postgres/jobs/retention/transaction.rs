@@ -1,7 +1,8 @@
-//! Identifies the open transaction that keeps retention from deleting newer rows, so that the report can name it.
+//! Identifies the open transaction that keeps retention from deleting newer rows, so that the
+//! report can name it.
 //!
-//! A row is deleted only after it has been compared with the receipts, and that comparison covers only the rows that are older than
-//! every open transaction.
+//! A row is deleted only after it has been compared with the receipts, and that comparison covers
+//! only the rows that are older than every open transaction.
 
 use std::fmt;
 
@@ -11,7 +12,8 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// Finds the backend or prepared transaction with the transaction ID `$1`. None of these columns needs `pg_monitor`.
+/// Finds the backend or prepared transaction with the transaction ID `$1`. None of these columns
+/// needs `pg_monitor`.
 const BY_XID: &str = "\
 SELECT pid, nullif(application_name, '') AS name FROM pg_stat_activity WHERE backend_xid = $1::text::xid8::xid
 UNION ALL

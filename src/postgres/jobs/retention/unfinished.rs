@@ -1,7 +1,9 @@
-//! Recognizes the tables in which a framework also stores work of its own, so that retention keeps the rows of unfinished work.
+//! Recognizes the tables in which a framework also stores work of its own, so that retention keeps
+//! the rows of unfinished work.
 //!
-//! The relay's progress says nothing about such a row: a route may have dropped it, while the framework has yet to act on it.
-//! Watermill's rows do not show whether its subscribers have read them, so for that framework there is only a warning.
+//! The relay's progress says nothing about such a row: a route may have dropped it, while the
+//! framework has yet to act on it. Watermill's rows do not show whether its subscribers have read
+//! them, so for that framework there is only a warning.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -12,8 +14,9 @@ use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{HeldBack, HoldReason};
 
-/// How to recognize a framework's table, and its unfinished rows. Column names are in lower case and without underscores, which is how
-/// they are compared, because an ORM's naming convention decides their spelling.
+/// How to recognize a framework's table, and its unfinished rows. Column names are in lower case
+/// and without underscores, which is how they are compared, because an ORM's naming convention
+/// decides their spelling.
 #[derive(Debug)]
 struct FrameworkTable {
     /// A column that identifies the table, together with `state_column`.
@@ -52,7 +55,8 @@ pub(super) struct UnfinishedWork {
 }
 
 impl UnfinishedWork {
-    /// Returns `None` unless a table with these `columns` is that of a framework with work of its own.
+    /// Returns `None` unless a table with these `columns` is that of a framework with work of its
+    /// own.
     pub(super) fn of(columns: &[Column]) -> Option<Self> {
         let find = |wanted: &str| {
             columns.iter().find(|it| it.name.replace('_', "").eq_ignore_ascii_case(wanted))
@@ -76,7 +80,8 @@ impl UnfinishedWork {
     }
 }
 
-/// Returns a warning if `table` is a Watermill topic that has had subscribers, whose positions are in a second table.
+/// Returns a warning if `table` is a Watermill topic that has had subscribers, whose positions are
+/// in a second table.
 pub(super) async fn subscriber_warning(
     session: &SqlSession,
     table: &TableName,

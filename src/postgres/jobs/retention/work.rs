@@ -37,7 +37,8 @@ pub struct Cleaning {
     source: PostgresConfig,
     /// The relays that read the table.
     readers: Vec<TableReader>,
-    /// An SQL condition that holds while `readers` is up to date. A failover, a recovery or a new relay makes it false.
+    /// An SQL condition that holds while `readers` is up to date. A failover, a recovery or a new
+    /// relay makes it false.
     is_current: String,
     /// Identifies the server process on which the pass began.
     server_run: ServerRun,
@@ -149,8 +150,9 @@ impl Cleaning {
         })
     }
 
-    /// Fails if the server has restarted or failed over since this pass began. The server may then have lost the receipts of rows
-    /// that the pass has already read, and those rows would wrongly be listed as unaccounted.
+    /// Fails if the server has restarted or failed over since this pass began. The server may then
+    /// have lost the receipts of rows that the pass has already read, and those rows would
+    /// wrongly be listed as unaccounted.
     pub async fn verify_server(&self, session: &SqlSession) -> Result<(), Failure> {
         self.server_run.verify(session).await
     }
@@ -193,7 +195,8 @@ impl Cleaning {
             return Ok(CleaningStep::InProgress);
         }
 
-        // The sweep is over. Its partition is dropped if every block was examined, and no row must be kept.
+        // The sweep is over. Its partition is dropped if every block was examined, and no row must
+        // be kept.
         if let Some(part) = self.current.take() {
             self.found.add(&part.found);
             if let Some(partition) = part.partition_to_drop
@@ -229,8 +232,8 @@ impl Cleaning {
         Some(CleaningPart { sweep, partition_to_drop, found: ExpiredRowCounts::default() })
     }
 
-    /// Handles a sweep that was not allowed to delete. If `readers` is outdated, the pass starts again. Otherwise another
-    /// process holds the lock for cleaning the table.
+    /// Handles a sweep that was not allowed to delete. If `readers` is outdated, the pass starts
+    /// again. Otherwise another process holds the lock for cleaning the table.
     async fn restart_if_stale(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
         let sql = format!("SELECT ({}) IS TRUE", self.is_current);
         if session.query_one("checking the relay state", &sql, &[]).await?.get(0) {
@@ -257,14 +260,16 @@ impl Cleaning {
             return Ok(());
         }
 
-        // Rows may have arrived since the sweep, so the SQL function locks the partition and checks it again. Its arguments are:
+        // Rows may have arrived since the sweep, so the SQL function locks the partition and checks
+        // it again. Its arguments are:
         // 1. a NULL of the table's row type, which selects the function's overload for this table;
         // 2. the partition's name;
         // 3. each reader's snapshot, which sees the rows that the reader has processed;
         // 4. the IDs of the rows that parked events need.
         //
-        // The `WHERE` clause prevents the call if `readers` is outdated or a resend runs. The commit need not be durable, because the next
-        // pass repeats a drop that a crash has undone.
+        // The `WHERE` clause prevents the call if `readers` is outdated or a resend runs. The
+        // commit need not be durable, because the next pass repeats a drop that a crash has
+        // undone.
         let snapshots: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
         let table = &self.table.table.name;
         let sql = format!(
@@ -296,16 +301,19 @@ impl Cleaning {
             Some("dropped") => self.report.partitions.push(partition),
             // A row that must be kept has arrived since the sweep.
             Some("needed") => {}
-            // The partition is in use, or the `WHERE` clause has prevented the call. A later pass tries again.
+            // The partition is in use, or the `WHERE` clause has prevented the call. A later pass
+            // tries again.
             _ => self.report.in_use.push(partition),
         }
         Ok(())
     }
 
-    /// Adds the oldest open transaction to the report, if it has kept rows from being deleted. It is left out if it has ended since
-    /// the pass began, because it will not hinder the next pass.
+    /// Adds the oldest open transaction to the report, if it has kept rows from being deleted. It
+    /// is left out if it has ended since the pass began, because it will not hinder the next
+    /// pass.
     async fn report_open_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // These processed rows could not be compared with their receipts, because they are newer than the open transaction.
+        // These processed rows could not be compared with their receipts, because they are newer
+        // than the open transaction.
         let rows = self.found.behind_transaction;
         // The transaction can also be why rows count as unprocessed. Unless the table has an `xid`
         // column, the relay cannot record rows as processed while an older transaction is open.
@@ -340,7 +348,8 @@ impl Cleaning {
         Ok(())
     }
 
-    /// Adds to the report how many expired rows were kept, with an explanation and a fix for each cause.
+    /// Adds to the report how many expired rows were kept, with an explanation and a fix for each
+    /// cause.
     fn report_kept_rows(&mut self) {
         let ExpiredRowCounts {
             unprocessed,
@@ -352,10 +361,12 @@ impl Cleaning {
             rejection,
             ..
         } = &self.found;
-        // Overdue rows are those that remain because something is wrong, as opposed to those that a parked event or a resend needs.
+        // Overdue rows are those that remain because something is wrong, as opposed to those that a
+        // parked event or a resend needs.
         self.report.overdue = unprocessed + unaccounted + rejected;
 
-        // `needed` has one count for each reader, then one for parked events, and finally one for a resend.
+        // `needed` has one count for each reader, then one for parked events, and finally one for a
+        // resend.
         let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
         self.report.held_back =
             by_relays.map(|(reader, rows)| reader.explain_held_rows(*rows)).collect();

@@ -1,7 +1,8 @@
 //! Decides where in a schedule table's index each round starts its scan.
 //!
-//! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the start of the index, and a
-//! *full scan* from there visits them all. Full scans then run less often, and other scans start after the dead entries.
+//! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the
+//! start of the index, and a *full scan* from there visits them all. Full scans then run less
+//! often, and other scans start after the dead entries.
 //!
 //! A round visits a limited number of rows, so a scan can take several rounds to get past the
 //! blocked ones.
@@ -12,11 +13,13 @@ use tokio::time::Instant;
 
 /// A position that precedes every `(deliver_at, schedule_id)`, as SQL.
 const INDEX_START: &str = "'-infinity', -9223372036854775808";
-/// The pause between full scans is this multiple of their duration, so they take at most a twentieth of the time.
+/// The pause between full scans is this multiple of their duration, so they take at most a
+/// twentieth of the time.
 const FULL_SCAN_PAUSE_FACTOR: u32 = 20;
 const MAX_FULL_SCAN_PAUSE: Duration = Duration::from_secs(60);
-/// While a scan needs further rounds, the next full scan is postponed to at least this long after each round. A full scan would
-/// return to the start of the index, so the unfinished scan would never get past the blocked rows.
+/// While a scan needs further rounds, the next full scan is postponed to at least this long after
+/// each round. A full scan would return to the start of the index, so the unfinished scan would
+/// never get past the blocked rows.
 const MIN_PAUSE_WHILE_UNFINISHED: Duration = Duration::from_secs(1);
 
 /// The size limit of [`ScanStart::blocked_keys`], which each round sends to the server.
@@ -24,11 +27,12 @@ const MAX_BLOCKED_KEYS_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ScanStart {
-    /// The `deliver_at, schedule_id` to start from, as SQL that the server has formatted. Any row that remains before it is
-    /// blocked, or was committed after the last scan.
+    /// The `deliver_at, schedule_id` to start from, as SQL that the server has formatted. Any row
+    /// that remains before it is blocked, or was committed after the last scan.
     pub(super) position: String,
-    /// The keys that have blocked rows before `position`, as a JSON object for the next round's query, or `None` if there are too many.
-    /// Their later rows must wait too. A key stays here until the next full scan, because no other scan revisits its blocked rows.
+    /// The keys that have blocked rows before `position`, as a JSON object for the next round's
+    /// query, or `None` if there are too many. Their later rows must wait too. A key stays
+    /// here until the next full scan, because no other scan revisits its blocked rows.
     pub(super) blocked_keys: Option<String>,
 }
 
@@ -43,8 +47,8 @@ impl ScanStart {
         Self { position: INDEX_START.to_owned(), blocked_keys: Some("{}".to_owned()) }
     }
 
-    /// Builds the start of the next scan from a round's results. Once there were too many blocked keys, they stay unknown
-    /// until the next full scan.
+    /// Builds the start of the next scan from a round's results. Once there were too many blocked
+    /// keys, they stay unknown until the next full scan.
     pub(super) fn followed_by(&self, position: &str, blocked_keys: &str) -> Self {
         let is_complete =
             self.blocked_keys.is_some() && blocked_keys.len() <= MAX_BLOCKED_KEYS_BYTES;
@@ -65,8 +69,9 @@ impl ScanCursor {
         if began >= self.next_full_scan { ScanStart::full() } else { self.start.clone() }
     }
 
-    /// Records a round's result, and schedules the next full scan. If `next` is `None`, the start stays the same.
-    /// `hit_scan_limit` says that the round stopped at its row limit, so that the scan is unfinished.
+    /// Records a round's result, and schedules the next full scan. If `next` is `None`, the start
+    /// stays the same. `hit_scan_limit` says that the round stopped at its row limit, so that
+    /// the scan is unfinished.
     pub(super) fn advance(
         &mut self,
         began: Instant,
@@ -79,8 +84,9 @@ impl ScanCursor {
         }
         let was_full_scan = began >= self.next_full_scan;
         if was_full_scan || hit_scan_limit {
-            // Postpone the next full scan by a multiple of this round's duration. If this round began a full scan, `remaining_pause` is
-            // zero. If it continued an unfinished scan, its pause is added to what remains from the earlier rounds.
+            // Postpone the next full scan by a multiple of this round's duration. If this round
+            // began a full scan, `remaining_pause` is zero. If it continued an
+            // unfinished scan, its pause is added to what remains from the earlier rounds.
             let remaining_pause = self.next_full_scan.duration_since(began);
             let pause = remaining_pause + scan_time.saturating_mul(FULL_SCAN_PAUSE_FACTOR);
             let min_pause =
@@ -98,7 +104,8 @@ mod tests {
     /// The number of rounds in a minute, at one per `MOVE_INTERVAL`.
     const ROUNDS_PER_MINUTE: u32 = 240;
 
-    /// Simulates one minute of rounds whose scans each take `cost_millis`, and counts the full scans.
+    /// Simulates one minute of rounds whose scans each take `cost_millis`, and counts the full
+    /// scans.
     fn full_scans(cost_millis: u64, hit_scan_limit: bool) -> usize {
         let now = Instant::now();
         let mut cursor = ScanCursor::new(now);
@@ -118,7 +125,8 @@ mod tests {
     fn only_an_expensive_full_scan_is_postponed() {
         let hit_scan_limit = false;
         let counts = [1, 10, 100, 1000].map(|millis| full_scans(millis, hit_scan_limit));
-        // A cheap full scan runs in every round. One of 100 ms runs every 2 s, and one of 1 s every 20 s.
+        // A cheap full scan runs in every round. One of 100 ms runs every 2 s, and one of 1 s every
+        // 20 s.
         assert_eq!(counts, [240, 240, 30, 3]);
     }
 

@@ -1,4 +1,5 @@
-//! Records a schedule table's own columns, to notice when a migration drops one and thereby destroys its pending values.
+//! Records a schedule table's own columns, to notice when a migration drops one and thereby
+//! destroys its pending values.
 //!
 //! A *loss* records that the column with a given name was dropped or replaced, so that the pending
 //! rows may lack its values. A migration from before the first record goes unnoticed.
@@ -23,18 +24,21 @@ use crate::primitives::failure::Failure;
 /// Selects an [`Observation`], if the table exists.
 const OBSERVE: &str = include_str!("observe.sql");
 
-/// What the relay has observed of a schedule table. It is stored, and read by `layout.sql`, so the field names must not change.
+/// What the relay has observed of a schedule table. It is stored, and read by `layout.sql`, so the
+/// field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct ScheduleHistory {
-    /// The server's identifier and the table's OID. A restore changes them, and renumbers the columns.
-    /// It is empty before the first observation.
+    /// The server's identifier and the table's OID. A restore changes them, and renumbers the
+    /// columns. It is empty before the first observation.
     identity: String,
-    /// The table's `relfilenode`, which a rewrite changes. Only earlier releases read it, after a rollback.
+    /// The table's `relfilenode`, which a rewrite changes. Only earlier releases read it, after a
+    /// rollback.
     file: i64,
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
-    /// The server's time when the relay noticed that each name had lost its column, in microseconds since 1970.
+    /// The server's time when the relay noticed that each name had lost its column, in
+    /// microseconds since 1970.
     losses: BTreeMap<String, i64>,
 }
 
@@ -73,7 +77,8 @@ impl ScheduleHistory {
                 if old_name != name
                     && let Some(noticed) = self.losses.get(old_name)
                 {
-                    // The column was renamed, so a loss under its old name also applies to the new one.
+                    // The column was renamed, so a loss under its old name also applies to the new
+                    // one.
                     let latest = next.losses.entry(name.clone()).or_default();
                     *latest = (*latest).max(*noticed);
                 }
@@ -158,7 +163,8 @@ impl ScheduleTable {
         Ok(())
     }
 
-    /// Updates the history in memory. If the stored one is outdated, returns the change that replaces it.
+    /// Updates the history in memory. If the stored one is outdated, returns the change that
+    /// replaces it.
     pub(super) async fn observe_columns(
         &mut self,
         session: &SqlSession,
@@ -226,7 +232,8 @@ impl ScheduleTable {
         names
     }
 
-    /// Whether a row that has lost its value of the outbox's column `name` has NULL there, and not a default.
+    /// Whether a row that has lost its value of the outbox's column `name` has NULL there, and not
+    /// a default.
     pub(super) fn is_null_if_lost(&self, name: &str) -> bool {
         let names = self.recorded_names(name);
         names

@@ -1,8 +1,10 @@
-//! Finds the due rows whose values a migration has destroyed, by dropping a column and adding another in its place.
+//! Finds the due rows whose values a migration has destroyed, by dropping a column and adding
+//! another in its place.
 //!
-//! In the outbox, such a row would look new, and be sent with a blank in a [vital column](ScheduleTable::vital_columns). It therefore
-//! stays in the schedule table. So do all later rows, because the lost value may be the key. A row is affected if it was scheduled
-//! before the module `history` noticed the loss, however late it is due.
+//! In the outbox, such a row would look new, and be sent with a blank in a [vital
+//! column](ScheduleTable::vital_columns). It therefore stays in the schedule table. So do all later
+//! rows, because the lost value may be the key. A row is affected if it was scheduled before the
+//! module `history` noticed the loss, however late it is due.
 
 use serde::Deserialize;
 
@@ -10,8 +12,8 @@ use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
-/// Lists the columns that have lost a value in the first due rows. The `LIMIT` is larger than one round's batch, so it includes the row
-/// that has stopped the round.
+/// Lists the columns that have lost a value in the first due rows. The `LIMIT` is larger than one
+/// round's batch, so it includes the row that has stopped the round.
 const LOST_IN_DUE_ROWS: &str = "
 SELECT DISTINCT unnest(names) AS name FROM (
     (SELECT $lost_columns$ AS names FROM $schedule$ AS candidate
@@ -33,8 +35,8 @@ struct AffectedColumn {
 }
 
 impl ScheduleTable {
-    /// Returns the outbox's vital columns, and any other `NOT NULL` column that events use. Moving a row without such a
-    /// value would fail, and let the later rows of its key overtake it.
+    /// Returns the outbox's vital columns, and any other `NOT NULL` column that events use. Moving
+    /// a row without such a value would fail, and let the later rows of its key overtake it.
     pub(super) fn vital_columns(&self) -> impl Iterator<Item = &str> {
         let is_required =
             |name: &str| self.described_outbox().is_some_and(|it| it.rejects_null(name));
@@ -43,8 +45,8 @@ impl ScheduleTable {
         vital.map(|column| column.name.as_str())
     }
 
-    /// Returns the SQL for `$lost_columns$`: an array of the outbox columns for which the row `candidate` has lost its value.
-    /// Returns `None` if no row can have lost any.
+    /// Returns the SQL for `$lost_columns$`: an array of the outbox columns for which the row
+    /// `candidate` has lost its value. Returns `None` if no row can have lost any.
     pub(super) async fn lost_columns_sql(
         &self,
         session: &SqlSession,
@@ -67,7 +69,8 @@ impl ScheduleTable {
             .map(|(problem, fix)| self.obstacle_failure(&format!("due rows {problem}")).fix(fix)))
     }
 
-    /// Returns the cause and the fix if rows will stop the schedule once they are due. [`Self::status`] must have run before.
+    /// Returns the cause and the fix if rows will stop the schedule once they are due.
+    /// [`Self::status`] must have run before.
     pub async fn future_lost_values(
         &self,
         session: &SqlSession,
@@ -79,7 +82,8 @@ impl ScheduleTable {
         Ok(Some(Failure::fixable(message).fix(fix)))
     }
 
-    /// Returns what the rows that `query` reads are missing, as the predicate of a sentence, and the fix.
+    /// Returns what the rows that `query` reads are missing, as the predicate of a sentence, and
+    /// the fix.
     async fn find_lost_values(
         &self,
         session: &SqlSession,
@@ -99,7 +103,8 @@ impl ScheduleTable {
         columns.sort_unstable();
         let is_in_key =
             |name: &str| self.event_columns.iter().any(|it| it.name == name && it.is_in_key);
-        // Accepting NULL is no fix for these columns, because the outbox would reject the rows. A lost key may have a default instead.
+        // Accepting NULL is no fix for these columns, because the outbox would reject the rows. A
+        // lost key may have a default instead.
         let mut required = columns.clone();
         required.retain(|name| {
             outbox.rejects_null(name) && (!is_in_key(name) || self.is_null_if_lost(name))

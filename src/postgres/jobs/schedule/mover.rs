@@ -1,4 +1,5 @@
-//! Runs the task that moves due rows from the schedule tables to their outboxes, while the relay can deliver events.
+//! Runs the task that moves due rows from the schedule tables to their outboxes, while the relay
+//! can deliver events.
 //!
 //! In each interval, the tables share an *allowance* of rows, which depends on the relay's backlog.
 //! The move is a single round trip, so a frozen relay holds no lock.
@@ -26,10 +27,12 @@ use crate::primitives::metrics::Metrics;
 use crate::relay::report::state::RelayStatus;
 
 const MAX_BATCH_ROWS: u64 = 2500;
-/// A round's scan must pass over blocked rows to fill its batch. It visits at most this many times `max_batch_rows` due rows.
+/// A round's scan must pass over blocked rows to fill its batch. It visits at most this many times
+/// `max_batch_rows` due rows.
 const SCANNED_ROWS_PER_BATCH_ROW: u64 = 8;
-/// If a move takes longer than this on the server, the batch size is reduced. The move locks its rows, so an application that
-/// cancels one of these events by deleting its row must wait that long.
+/// If a move takes longer than this on the server, the batch size is reduced. The move locks its
+/// rows, so an application that cancels one of these events by deleting its row must wait that
+/// long.
 const TARGET_MOVE_TIME: Duration = Duration::from_millis(250);
 /// After a failure other than a lock timeout, the batch size is divided by this.
 const FAILURE_SHRINK_FACTOR: u64 = 8;
@@ -67,8 +70,8 @@ async fn run(
     let mut began = Instant::now();
     let mut warnings = LogLimit::new(LOG_INTERVAL);
     loop {
-        // The relay updates its status once per interval. To see a fresh backlog, sleep for most of an interval and then
-        // wait briefly for the next update.
+        // The relay updates its status once per interval. To see a fresh backlog, sleep for most of
+        // an interval and then wait briefly for the next update.
         sleep_until(began + MOVE_INTERVAL * 3 / 4).await;
         relay.mark_unchanged();
         drop(timeout(MOVE_INTERVAL / 2, relay.changed()).await);
@@ -79,10 +82,12 @@ async fn run(
         let load = RelayLoad::new(metrics.events_received.get(), &relay.borrow());
         let mut allowance = pace.allowance(load, elapsed);
 
-        // An event that could not be sent stays in its schedule table, where the application can still cancel it.
+        // An event that could not be sent stays in its schedule table, where the application can
+        // still cancel it.
         let can_deliver = relay.borrow().can_deliver;
         if !can_deliver || relay.borrow().is_every_sink_paused() {
-            // An unused connection is closed when its renewal is due, so that it cannot delay a server shutdown.
+            // An unused connection is closed when its renewal is due, so that it cannot delay a
+            // server shutdown.
             if session.renew_at().is_some_and(|at| at <= began) {
                 session.close();
             }
@@ -114,10 +119,11 @@ struct TableMover {
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     max_batch_rows: u64,
-    /// Whether to defer a row whose move would wait for a lock, so that other keys pass it. A lock timeout turns this on.
+    /// Whether to defer a row whose move would wait for a lock, so that other keys pass it. A lock
+    /// timeout turns this on.
     skips_locked: bool,
-    /// The logical replication subscription that was last logged as writing this table. The publisher's relay moves the
-    /// rows of such a table.
+    /// The logical replication subscription that was last logged as writing this table. The
+    /// publisher's relay moves the rows of such a table.
     logged_subscription: Option<String>,
     paused_until: Instant,
     record_columns_at: Instant,
@@ -139,7 +145,8 @@ impl TableMover {
         }
     }
 
-    /// Notices a migration early, because every row that is created until then may count as older than it.
+    /// Notices a migration early, because every row that is created until then may count as older
+    /// than it.
     async fn record_columns_if_due(&mut self, session: &SqlSession) {
         if Instant::now() < self.record_columns_at {
             return;
@@ -151,8 +158,9 @@ impl TableMover {
         }
     }
 
-    /// Moves about `allowance` due rows at most, and returns how many it has moved. One round handles only a limited number
-    /// of failing, retried or blocked rows, so further rounds may follow for up to half an interval.
+    /// Moves about `allowance` due rows at most, and returns how many it has moved. One round
+    /// handles only a limited number of failing, retried or blocked rows, so further rounds may
+    /// follow for up to half an interval.
     async fn move_due_rows(&mut self, session: &SqlSession, allowance: u64) -> u64 {
         let began = Instant::now();
         let mut moved = 0;
@@ -161,8 +169,9 @@ impl TableMover {
             moved += batch.rows;
             // Further deferred rows are retried only as long as retries succeed.
             includes_retries = batch.has_successful_retry;
-            // Each of these can have left due rows behind: a retry has unblocked a key, a row has failed for the first time, or the scan
-            // has spent its limit on blocked rows before the batch was full.
+            // Each of these can have left due rows behind: a retry has unblocked a key, a row has
+            // failed for the first time, or the scan has spent its limit on blocked
+            // rows before the batch was full.
             let has_more =
                 batch.has_successful_retry || batch.has_new_failure || batch.hit_scan_limit;
             if !has_more || moved >= allowance || began.elapsed() >= MOVE_INTERVAL / 2 {
@@ -172,8 +181,9 @@ impl TableMover {
         moved
     }
 
-    /// Runs one round, which also retries deferred rows if `includes_retries` is set. Returns `None` if the table is
-    /// paused, has nothing for this relay to move, or the round has failed.
+    /// Runs one round, which also retries deferred rows if `includes_retries` is set. Returns
+    /// `None` if the table is paused, has nothing for this relay to move, or the round has
+    /// failed.
     async fn run_round(
         &mut self,
         session: &SqlSession,
@@ -184,8 +194,9 @@ impl TableMover {
         if began < self.paused_until {
             return None;
         }
-        // The move's SQL treats a batch of one row specially: it blames a temporary error on that row and defers it, instead of failing
-        // the batch. That should happen only once failures or slow moves have reduced `max_batch_rows` to 1. A small allowance is
+        // The move's SQL treats a batch of one row specially: it blames a temporary error on that
+        // row and defers it, instead of failing the batch. That should happen only once
+        // failures or slow moves have reduced `max_batch_rows` to 1. A small allowance is
         // therefore rounded up to 2.
         let batch_rows = allowance.max(2).min(self.max_batch_rows);
         let mut round = MoveRound {
@@ -212,8 +223,9 @@ impl TableMover {
                 Some(moved)
             }
             Err(failure) => {
-                // After the first lock timeout, the next round skips the locked rows, without a pause or a warning. A repeated lock
-                // timeout leaves the batch size alone, and any other failure reduces it.
+                // After the first lock timeout, the next round skips the locked rows, without a
+                // pause or a warning. A repeated lock timeout leaves the batch size
+                // alone, and any other failure reduces it.
                 match failure.error_code() {
                     Some(LOCK_NOT_AVAILABLE) if !self.skips_locked => {
                         self.skips_locked = true;
@@ -222,8 +234,10 @@ impl TableMover {
                     Some(LOCK_NOT_AVAILABLE) => {}
                     _ => self.max_batch_rows = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
-                // The cursor occasionally restarts at the beginning of the index, and does so less often the longer that takes. Report
-                // the duration of a scan that has timed out, so that the cheaper scans from the cursor's position run meanwhile.
+                // The cursor occasionally restarts at the beginning of the index, and does so less
+                // often the longer that takes. Report the duration of a scan that
+                // has timed out, so that the cheaper scans from the cursor's position run
+                // meanwhile.
                 if began.elapsed() >= SCAN_TIMEOUT {
                     let next_start = None;
                     let hit_scan_limit = false;

@@ -1,7 +1,9 @@
-//! Describes a schedule table as the catalog shows it, and recognizes its recorded columns after a dump and restore.
+//! Describes a schedule table as the catalog shows it, and recognizes its recorded columns after a
+//! dump and restore.
 //!
-//! The evidence is the order of the columns, which a restore keeps although it renumbers them. A schedule table has first the
-//! columns that its creation *copied* from the outbox, then its *own* ones, such as `deliver_at`, and then those *added* since.
+//! The evidence is the order of the columns, which a restore keeps although it renumbers them. A
+//! schedule table has first the columns that its creation *copied* from the outbox, then its *own*
+//! ones, such as `deliver_at`, and then those *added* since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +27,8 @@ pub(super) struct ObservedColumn {
     pub(super) name: String,
     pub(super) number: i16,
     is_own: bool,
-    /// The constant default of the rows that are older than the column, as far as the catalog still
-    /// shows it.
+    /// The constant default of the rows that are older than the column, as far as the catalog
+    /// still shows it.
     pub(super) initial_default: Option<String>,
 }
 
@@ -41,15 +43,17 @@ impl Observation {
         last_own.is_some_and(|own| column.number > own.number)
     }
 
-    /// Maps the number that each surviving column had before a restore to its current one. `recorded` has the old number of each name.
+    /// Maps the number that each surviving column had before a restore to its current one.
+    /// `recorded` has the old number of each name.
     pub(super) fn numbers_after_restore(
         &self,
         recorded: &BTreeMap<&str, i16>,
     ) -> BTreeMap<i16, i16> {
         let old_numbers: BTreeSet<i16> = recorded.values().copied().collect();
         let mut survivors = BTreeMap::new();
-        // `previous_old` and `previous_new` are the numbers of the last matched column before and after the restore.
-        // `unknown` collects the columns after it whose names are not in `recorded`.
+        // `previous_old` and `previous_new` are the numbers of the last matched column before and
+        // after the restore. `unknown` collects the columns after it whose names are not in
+        // `recorded`.
         let mut previous_old = 0_i16;
         let mut previous_new = 0_i16;
         let mut unknown = Vec::new();

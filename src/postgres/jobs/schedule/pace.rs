@@ -18,8 +18,8 @@ const MIN_BATCH_ROWS: u64 = 5;
 pub(super) struct RelayLoad {
     /// The total of events that the relay has read so far.
     received: u64,
-    /// The events that are in memory or parked. If parked events were left out, parking would look like delivery, and the sink's
-    /// rate would be overestimated.
+    /// The events that are in memory or parked. If parked events were left out, parking would look
+    /// like delivery, and the sink's rate would be overestimated.
     undelivered: u64,
     /// The undelivered events that a new event would queue behind.
     backlog: u64,
@@ -48,19 +48,22 @@ impl MovePace {
     /// Returns how many rows may be moved now. `elapsed` is the time since the last call.
     pub(super) fn allowance(&mut self, load: RelayLoad, elapsed: Duration) -> u64 {
         let read = load.received.saturating_sub(self.load.received);
-        // Whatever was undelivered at the last call or was read since, and is not undelivered now, has been delivered.
+        // Whatever was undelivered at the last call or was read since, and is not undelivered now,
+        // has been delivered.
         let delivered = (read + self.load.undelivered).saturating_sub(load.undelivered);
         let delivered_per_interval =
             (delivered as f64 * MOVE_INTERVAL.div_duration_f64(elapsed.max(MOVE_INTERVAL))) as u64;
 
         self.load = load;
-        // This relay never reads the moved rows that belong to another shard, or that a row filter excludes. The estimate decays by an
-        // eighth in each call, so that those rows do not accumulate in it.
+        // This relay never reads the moved rows that belong to another shard, or that a row filter
+        // excludes. The estimate decays by an eighth in each call, so that those rows do
+        // not accumulate in it.
         self.unread = self.unread.saturating_sub(read) * 7 / 8;
 
         let target_backlog = (delivered_per_interval * 2).max(INITIAL_BACKLOG_EVENTS);
         let room = target_backlog.saturating_sub(load.backlog + self.unread);
-        // Scheduled events get at least a quarter of the throughput, so that a permanent backlog cannot starve them.
+        // Scheduled events get at least a quarter of the throughput, so that a permanent backlog
+        // cannot starve them.
         room.max(delivered_per_interval / 4).max(MIN_BATCH_ROWS)
     }
 
@@ -95,7 +98,8 @@ mod tests {
 
     #[test]
     fn a_burst_uses_the_spare_capacity_and_keeps_the_backlog_short() {
-        // The batch is the capacity minus the live events. The backlog is twice the capacity, plus the live events.
+        // The batch is the capacity minus the live events. The backlog is twice the capacity, plus
+        // the live events.
         assert_eq!(steady_state(1000, 0), (1000, 2000));
         assert_eq!(steady_state(100, 60), (40, 260));
     }
@@ -109,8 +113,9 @@ mod tests {
 
     #[test]
     fn parked_events_are_a_backlog_only_under_wal_pressure() {
-        // Without pressure (`Idle`), all 100 of `INITIAL_BACKLOG_EVENTS` may be moved. Under pressure (`Parking`), the 5000 parked
-        // events exceed that backlog, which leaves only the minimum.
+        // Without pressure (`Idle`), all 100 of `INITIAL_BACKLOG_EVENTS` may be moved. Under
+        // pressure (`Parking`), the 5000 parked events exceed that backlog, which leaves
+        // only the minimum.
         for (state, expected) in [(BudgetState::Idle, 100), (BudgetState::Parking, MIN_BATCH_ROWS)]
         {
             let wal_budget = Some(BudgetStatus { state, ..BudgetStatus::default() });

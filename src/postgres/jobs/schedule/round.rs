@@ -1,7 +1,7 @@
 //! Runs the SQL of one move round.
 //!
-//! A round begins with the read-only query [`FIND_DUE`], which finds out whether a row is due. If one
-//! is, catalog queries and the move follow.
+//! A round begins with the read-only query [`FIND_DUE`], which finds out whether a row is due. If
+//! one is, catalog queries and the move follow.
 //!
 //! [`FRAGMENTS`] and [`MoveRound::sql`] fill in most placeholders. The table supplies its name
 //! (`$schedule$`, and `$schedule_name$` as a literal), the possible names of its aggregate ID
@@ -33,7 +33,8 @@ const SELECT_LIMITS: Limits =
 /// limit leaves enough for the other rows.
 const MAX_RETRIED_ROWS: &str = "25";
 
-/// The SQLSTATE `null_value_not_allowed`, which `select.sql` raises if a migration has destroyed a value of a due row.
+/// The SQLSTATE `null_value_not_allowed`, which `select.sql` raises if a migration has destroyed a
+/// value of a due row.
 const LOST_VALUES: &str = "22004";
 
 /// Finds and locks a batch of due rows.
@@ -50,7 +51,8 @@ const FIND_DUE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedul
 const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
-/// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
+/// The placeholders that the statements share, with their SQL. They are expanded in order, so each
+/// may use later ones.
 const FRAGMENTS: [(&str, &str); 10] = [
     ("$due_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()"),
     ("$retried_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE $is_retried$ AND schedule_retry_at <= now()"),
@@ -95,8 +97,9 @@ pub(super) struct RoundOutcome {
     pub(super) next: Option<ScanStart>,
     /// The server's time for finding the rows.
     pub(super) scan_time: Duration,
-    /// The logical replication subscription that writes the table, which is looked up only when a row is due. If there is one, the table
-    /// is a replica. This relay then moves nothing, because the relay of the publishing database does.
+    /// The logical replication subscription that writes the table, which is looked up only when a
+    /// row is due. If there is one, the table is a replica. This relay then moves nothing,
+    /// because the relay of the publishing database does.
     pub(super) subscription: Option<String>,
     /// The result of the move, or `None` if none was attempted.
     pub(super) batch: Option<MovedBatch>,
@@ -113,7 +116,8 @@ pub(super) struct MovedBatch {
     pub(super) has_successful_retry: bool,
     /// Whether a row has failed for the first time.
     pub(super) has_new_failure: bool,
-    /// Whether the scan reached its row limit before the batch was full, because it had to pass blocked rows.
+    /// Whether the scan reached its row limit before the batch was full, because it had to pass
+    /// blocked rows.
     pub(super) hit_scan_limit: bool,
 }
 
@@ -147,7 +151,8 @@ impl MoveRound<'_> {
 
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
-        // The transaction switches to the move's timeout after the selection. `followed_by` makes the client wait for the longer one.
+        // The transaction switches to the move's timeout after the selection. `followed_by` makes
+        // the client wait for the longer one.
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
         Box::pin(self.table.record_columns(session, self.source)).await?;
         let lost_columns = self.table.lost_columns_sql(session).await?;
@@ -186,16 +191,18 @@ impl MoveRound<'_> {
         })
     }
 
-    /// Returns the move's statement timeout. It is separate from the scan's, because a timeout shrinks the batch, which
-    /// would not make the scan faster. A single row gets more time, since its batch cannot shrink.
+    /// Returns the move's statement timeout. It is separate from the scan's, because a timeout
+    /// shrinks the batch, which would not make the scan faster. A single row gets more time,
+    /// since its batch cannot shrink.
     fn move_limits(&self) -> Limits {
         let timeout =
             if self.batch_rows > 1 { Duration::from_millis(800) } else { Duration::from_secs(10) };
         Limits::INHERITED.with_statement(timeout)
     }
 
-    /// Builds the transaction that selects a batch from `probed_position` on, and moves it. `DO` blocks cannot return
-    /// values, so they leave their results in `pgoutbox.*` settings, which are initialized first and selected last.
+    /// Builds the transaction that selects a batch from `probed_position` on, and moves it. `DO`
+    /// blocks cannot return values, so they leave their results in `pgoutbox.*` settings, which
+    /// are initialized first and selected last.
     ///
     /// | Setting | Meaning |
     /// |---|---|
@@ -252,7 +259,8 @@ fn first_row_values<const N: usize>(rows: &[SimpleQueryRow]) -> [&str; N] {
     std::array::from_fn(|column| rows.first().and_then(|row| row.get(column)).unwrap_or_default())
 }
 
-/// Parses a number of seconds. The result is zero if it is negative, as after the server's clock has stepped back.
+/// Parses a number of seconds. The result is zero if it is negative, as after the server's clock
+/// has stepped back.
 fn parse_seconds(seconds: &str) -> Duration {
     seconds.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()).unwrap_or_default()
 }

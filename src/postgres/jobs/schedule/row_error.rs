@@ -21,8 +21,8 @@ const OWN_ERRORS: [&str; 2] = [
     "P0001: a trigger or rule of the schedule table prevented the deletion of the row",
 ];
 
-/// Lists the names of the constraints, indexes and columns of the outbox and its partitions, in that order.
-/// `ScheduleTable::sql` replaces the placeholder `$outbox_name$`.
+/// Lists the names of the constraints, indexes and columns of the outbox and its partitions, in
+/// that order. `ScheduleTable::sql` replaces the placeholder `$outbox_name$`.
 const OBJECTS: &str = "
 WITH tables AS (SELECT to_regclass($outbox_name$) AS oid UNION SELECT relid FROM pg_partition_tree(to_regclass($outbox_name$)))
 SELECT 1 AS rank, conname AS name FROM pg_constraint JOIN tables ON conrelid = tables.oid
@@ -31,7 +31,8 @@ UNION SELECT 3, attname FROM pg_attribute WHERE attrelid = to_regclass($outbox_n
 ORDER BY 1";
 
 impl ScheduleTable {
-    /// Reduces an error to its SQLSTATE, the name of that condition and, for a constraint violation, the object concerned.
+    /// Reduces an error to its SQLSTATE, the name of that condition and, for a constraint
+    /// violation, the object concerned.
     pub(super) async fn redact_error(
         &self,
         session: &SqlSession,
@@ -49,12 +50,14 @@ impl ScheduleTable {
             return Ok(Some("see the column `error`".to_owned()));
         };
 
-        // SQLSTATE class 23 is an integrity constraint violation. Only a name that is in the catalog is safe to show.
+        // SQLSTATE class 23 is an integrity constraint violation. Only a name that is in the
+        // catalog is safe to show.
         let mut object = String::new();
         if code.starts_with("23") {
             let rows: Vec<NamedObject> =
                 session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
-            // PostgreSQL's message has the object's name in double quotes. If it names several, the query's order prefers a constraint.
+            // PostgreSQL's message has the object's name in double quotes. If it names several, the
+            // query's order prefers a constraint.
             let mut names = rows.iter().map(|row| row.name.as_str());
             let named = names.find(|name| message.contains(&format!("\"{name}\"")));
             object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();

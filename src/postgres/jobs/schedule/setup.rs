@@ -1,4 +1,5 @@
-//! Builds the idempotent statements with which `init` creates a schedule table, repairs it, and lets the relay use it.
+//! Builds the idempotent statements with which `init` creates a schedule table, repairs it, and
+//! lets the relay use it.
 //!
 //! In the templates, `$outbox$`, `$schedule$` and `$grantee$` are the two tables and the relay's
 //! role as identifiers. `$outbox_name$`, `$schedule_name$` and `$role$` are the same as string
@@ -36,15 +37,16 @@ const WRONG_OWNER: &str = "SELECT outbox.relowner::regrole AS wanted, schedule.r
         FROM pg_class AS outbox, pg_class AS schedule WHERE outbox.oid = to_regclass($outbox_name$)
         AND schedule.oid = to_regclass($schedule_name$) AND NOT pg_has_role(outbox.relowner, schedule.relowner, 'USAGE')";
 
-/// Returns a `setval` statement if the sequence would repeat a pending row's `schedule_id`, as after a copy by logical
-/// replication. The margin of a million covers the values that concurrent inserts take before the `setval`. The `CASE` ensures that
-/// the sequence is read only if the role has the privilege for that.
+/// Returns a `setval` statement if the sequence would repeat a pending row's `schedule_id`, as
+/// after a copy by logical replication. The margin of a million covers the values that concurrent
+/// inserts take before the `setval`. The `CASE` ensures that the sequence is read only if the role
+/// has the privilege for that.
 const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000) AS statement
     FROM pg_get_serial_sequence($schedule_name$, 'schedule_id') AS sequence, (SELECT max(schedule_id) AS highest FROM $schedule$) AS pending
     WHERE CASE WHEN has_sequence_privilege(sequence, 'SELECT, USAGE') THEN highest > coalesce(pg_sequence_last_value(sequence::regclass), 0) END";
 
-/// Grants the relay's role what it needs to move rows. `$denied_sequences$` lists the sequences in the column defaults
-/// of `outbox` that the role cannot use yet.
+/// Grants the relay's role what it needs to move rows. `$denied_sequences$` lists the sequences in
+/// the column defaults of `outbox` that the role cannot use yet.
 const GRANT: &str = "\
 DECLARE
     outbox oid := $outbox_name$::regclass;
@@ -59,12 +61,14 @@ BEGIN
 END";
 
 impl ScheduleTable {
-    /// Returns the SQL that creates the table. It names no role or publication, so it can be part of a migration.
+    /// Returns the SQL that creates the table. It names no role or publication, so it can be part
+    /// of a migration.
     pub fn create_sql(&self) -> String {
         do_block(&self.sql(CREATE)) + &self.owner_sql()
     }
 
-    /// Returns the SQL that transfers the table to the outbox's owner. Without the privilege for that, it only warns.
+    /// Returns the SQL that transfers the table to the outbox's owner. Without the privilege for
+    /// that, it only warns.
     pub fn owner_sql(&self) -> String {
         do_block(&self.sql(&TRANSFER_OWNERSHIP.replace("$wrong_owner$", WRONG_OWNER)))
     }
@@ -85,7 +89,8 @@ impl ScheduleTable {
         }))
     }
 
-    /// Returns the statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
+    /// Returns the statement that advances the sequence of `schedule_id` past the pending rows, if
+    /// that is needed.
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let sql = self.sql(STALE_SEQUENCE);
         let mut repairs: Vec<SequenceRepair> =
@@ -93,12 +98,13 @@ impl ScheduleTable {
         Ok(repairs.pop().map(|repair| repair.statement))
     }
 
-    /// Returns [`Self::create_sql`] behind a check that fails if a publication with subscribers would include the new table.
-    /// A subscriber that lacks the table could stop replicating, and any other would receive the scheduled events before they are due.
-    /// The setting `schedule.allow_published` turns the check off.
+    /// Returns [`Self::create_sql`] behind a check that fails if a publication with subscribers
+    /// would include the new table. A subscriber that lacks the table could stop replicating,
+    /// and any other would receive the scheduled events before they are due. The setting
+    /// `schedule.allow_published` turns the check off.
     pub fn guarded_create_sql(&self, source: &PostgresConfig) -> String {
-        // The first argument is a query for such a publication. The second is NULL only if the table does not exist yet, so an
-        // existing table passes the check.
+        // The first argument is a query for such a publication. The second is NULL only if the
+        // table does not exist yet, so an existing table passes the check.
         let guard = format!(
             "DECLARE\n    publication text := ({});\nBEGIN\n    IF publication IS NOT NULL AND {} IS NULL THEN\n        \
              RAISE 'publication % would include the schedule table; prepare its subscribers, then set `schedule: {{allow_published: true}}`', \

@@ -24,8 +24,9 @@ struct UnredactedRow {
     is_retried: bool,
 }
 
-/// The SQL for the event ID of a row whose table has the alias `found`. `$ids$` has the possible names of the event ID's column. A serial event
-/// ID is assigned only when the row is moved to the outbox, so the expression falls back to the row's `schedule_id`.
+/// The SQL for the event ID of a row whose table has the alias `found`. `$ids$` has the possible
+/// names of the event ID's column. A serial event ID is assigned only when the row is moved to the
+/// outbox, so the expression falls back to the row's `schedule_id`.
 const EVENT_ID: &str = "coalesce((SELECT min(to_jsonb(found.*) ->> id.name) FROM unnest($ids$) AS id (name)), 'schedule_id ' || schedule_id)";
 
 /// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan
@@ -60,7 +61,8 @@ pub struct ScheduleStatus {
     pub retry_error: Option<String>,
     /// A problem that keeps all rows from being moved, such as a missing privilege.
     pub obstacle: Option<String>,
-    /// The logical replication subscription that writes the table, if any. The publisher's relay then moves the rows.
+    /// The logical replication subscription that writes the table, if any. The publisher's relay
+    /// then moves the rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription: Option<String>,
     /// The fix for the obstacle, or else for the failed rows.
@@ -99,7 +101,8 @@ pub struct ScheduledRow {
 }
 
 impl ScheduleStatus {
-    /// Reads the status of every schedule table. A table that cannot be read keeps its `previous` counts.
+    /// Reads the status of every schedule table. A table that cannot be read keeps its `previous`
+    /// counts.
     pub async fn read_all(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -119,7 +122,8 @@ impl ScheduleStatus {
         all
     }
 
-    /// Returns the cause and the fix of a problem that needs an operator: the obstacle, or else the failed rows.
+    /// Returns the cause and the fix of a problem that needs an operator: the obstacle, or else the
+    /// failed rows.
     pub fn error(&self) -> Option<(String, Option<String>)> {
         let describe_failed_rows = || {
             Some(format!(
@@ -133,7 +137,8 @@ impl ScheduleStatus {
         Some((cause, self.fix.clone()))
     }
 
-    /// The SQLSTATE of `retry_error`. The schedule table stores an error as `SQLSTATE: message`, and redaction keeps that form.
+    /// The SQLSTATE of `retry_error`. The schedule table stores an error as `SQLSTATE: message`,
+    /// and redaction keeps that form.
     pub fn retry_sqlstate(&self) -> Option<&str> {
         let (sqlstate, _) = self.retry_error.as_ref()?.split_once(": ")?;
         Some(sqlstate)
@@ -225,7 +230,8 @@ impl ScheduleTable {
 
     /// Whether a row that was due at `time` is still in the table, with or without an error.
     pub async fn has_due(&self, session: &SqlSession, time: Timestamp) -> Result<bool, Failure> {
-        // The rows with and without an error are in different partial indexes, so each kind gets its own subquery.
+        // The rows with and without an error are in different partial indexes, so each kind gets
+        // its own subquery.
         let subqueries = ["error IS NULL", "error IS NOT NULL"].map(|index_predicate| {
             format!("EXISTS (SELECT FROM $schedule$ WHERE {index_predicate} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
         });
@@ -241,7 +247,8 @@ impl ScheduleTable {
         role: Role,
         value: &str,
     ) -> Result<Vec<ScheduledRow>, Failure> {
-        // Converting the time to JSON and back to text (`#>> '{}'`) formats it as ISO 8601. `concat` turns a NULL into an empty string.
+        // Converting the time to JSON and back to text (`#>> '{}'`) formats it as ISO 8601.
+        // `concat` turns a NULL into an empty string.
         let select = self.sql(&format!("SELECT concat({EVENT_ID}) AS id, concat(to_json(deliver_at) #>> '{{}}') AS due_at, error, schedule_retry_at IS NOT NULL AS is_retried FROM $schedule$ AS found"));
         let limits = Limits::INHERITED.with(QuerySetting::NoRowSecurity);
         // The column can have one of several names, which are tried in turn.
@@ -255,7 +262,8 @@ impl ScheduleTable {
                 .fetch(&self.error_context(), limits, &sql)
                 .await
             {
-                // The value is not of the column's type (SQLSTATE class 22), or there is no such column or table.
+                // The value is not of the column's type (SQLSTATE class 22), or there is no such
+                // column or table.
                 Err(failure)
                     if failure.error_code().is_some_and(|it| it.starts_with("22"))
                         || failure

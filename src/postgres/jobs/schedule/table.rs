@@ -1,7 +1,8 @@
 //! Describes a schedule table, and fills in the placeholders of the statements on it.
 //!
-//! After a migration, the configuration, the outbox and the schedule table may each have another name for the same column.
-//! [`ScheduleTable::describe_outbox`] reads the history that relates them. Without it, the statements use the configured names.
+//! After a migration, the configuration, the outbox and the schedule table may each have another
+//! name for the same column. [`ScheduleTable::describe_outbox`] reads the history that relates
+//! them. Without it, the statements use the configured names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use crate::postgres::table::{Catalog, EventColumn, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-/// A schedule table's SQL comment consists of this prefix and the name of its outbox. Unlike an OID, that name survives a
-/// dump and a conversion to partitions.
+/// A schedule table's SQL comment consists of this prefix and the name of its outbox. Unlike an
+/// OID, that name survives a dump and a conversion to partitions.
 const COMMENT_PREFIX: &str = "Scheduled events for ";
 
-/// The settings for queries that must use an index. Stale statistics must not make the planner scan or sort all pending
-/// rows, and row-level security must not hide any.
+/// The settings for queries that must use an index. Stale statistics must not make the planner scan
+/// or sort all pending rows, and row-level security must not hide any.
 pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
     .with(QuerySetting::NoRowSecurity)
     .with(QuerySetting::NoSeqScan)
@@ -34,7 +35,8 @@ pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
     .with_statement(Duration::from_secs(5))
     .with_lock(Duration::from_millis(100));
 
-/// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
+/// The placeholders that the statements share, with their SQL. They are expanded in order, so each
+/// may use later ones.
 const FRAGMENTS: [(&str, &str); 7] = [
     // This query compares the schedule table with its outbox. Its first two columns are a problem that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
@@ -73,12 +75,14 @@ pub struct ScheduleTable {
     pub(super) allows_published: bool,
     /// The relay's database role, if it differs from that of the SQL session.
     role: Option<String>,
-    /// The outbox as the catalog describes it. It is `None` if it has not been read, or the outbox does not exist.
+    /// The outbox as the catalog describes it. It is `None` if it has not been read, or the outbox
+    /// does not exist.
     described_outbox: Option<Arc<Table>>,
     /// The columns of the described outbox on which events depend.
     pub(super) event_columns: Vec<EventColumn>,
     pub(super) history: ScheduleHistory,
-    /// The name of the row that stores `history`, as an SQL literal. Without stored state, the history is only kept in memory.
+    /// The name of the row that stores `history`, as an SQL literal. Without stored state, the
+    /// history is only kept in memory.
     pub(super) history_row: Option<String>,
     /// The number and name of each of this table's columns when `history` was last updated.
     pub(super) observed_columns: Vec<String>,
@@ -104,13 +108,14 @@ impl ScheduleTable {
         source.tables.iter().filter_map(schedule_of).collect()
     }
 
-    /// Makes the statements check and grant the privileges of this database role, instead of the current user's.
+    /// Makes the statements check and grant the privileges of this database role, instead of the
+    /// current user's.
     pub fn for_role(self, role: &str) -> Self {
         Self { role: Some(role.to_owned()), ..self }
     }
 
-    /// Reads the outbox's columns and their history, so that the statements follow renames. An earlier description is kept while
-    /// the columns are unchanged and have no hold.
+    /// Reads the outbox's columns and their history, so that the statements follow renames. An
+    /// earlier description is kept while the columns are unchanged and have no hold.
     pub async fn describe_outbox(
         &mut self,
         session: &SqlSession,
@@ -135,13 +140,15 @@ impl ScheduleTable {
         self.described_outbox.as_deref()
     }
 
-    /// Returns why rows must wait, if a migration has removed a configured column of the outbox or made its name ambiguous.
+    /// Returns why rows must wait, if a migration has removed a configured column of the outbox or
+    /// made its name ambiguous.
     pub(super) fn column_hold(&self) -> Option<Failure> {
         let hold = self.described_outbox.as_ref()?.shape.bindings.hold.as_ref()?;
         Some(hold.explain(self.obstacle_failure(&hold.message)))
     }
 
-    /// Returns a problem that keeps all rows from being moved, such as a missing privilege or mismatched columns.
+    /// Returns a problem that keeps all rows from being moved, such as a missing privilege or
+    /// mismatched columns.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         if let Some(hold) = self.column_hold() {
             return Ok(Some(hold));
@@ -160,7 +167,8 @@ impl ScheduleTable {
         Failure::fixable(format!("cannot move scheduled events from `{}`: {problem}", self.name))
     }
 
-    /// Returns the names that the schedule table's column for `role` can have. There are none if the role is not read from a column.
+    /// Returns the names that the schedule table's column for `role` can have. There are none if
+    /// the role is not read from a column.
     pub(super) fn candidate_columns(&self, role: Role) -> Vec<&str> {
         if let Some(outbox) = &self.described_outbox
             && let RoleSource::Column(index) = outbox.shape.role(role)
@@ -183,7 +191,8 @@ impl ScheduleTable {
         }
     }
 
-    /// Returns pairs of a former and the current name of an outbox column. The schedule table may still have the former one.
+    /// Returns pairs of a former and the current name of an outbox column. The schedule table may
+    /// still have the former one.
     pub(super) fn renamed_columns(&self) -> BTreeSet<(&str, &str)> {
         let mut pairs = BTreeSet::new();
         let Some(outbox) = &self.described_outbox else { return pairs };
@@ -231,13 +240,15 @@ impl ScheduleTable {
         let TableConfig { mark, retention, .. } = &self.outbox;
         let outbox = qualified(&self.outbox);
         let schedule = self.name.sql();
-        // `mark` configures the status column, and its `unsent` value is the status of a new row. That value is quoted twice, because
-        // PL/pgSQL reads it as a string and then inserts it into a dynamic statement, where it must still be a literal.
+        // `mark` configures the status column, and its `unsent` value is the status of a new row.
+        // That value is quoted twice, because PL/pgSQL reads it as a string and then
+        // inserts it into a dynamic statement, where it must still be a literal.
         let unsent = mark
             .as_ref()
             .and_then(|it| it.values.as_ref())
             .map(|[unsent, _sent]| literal(&literal(unsent)));
-        // A row's creation time is in `created_at`, or in the column by which retention measures the row's age.
+        // A row's creation time is in `created_at`, or in the column by which retention measures
+        // the row's age.
         let time_columns = ["created_at"]
             .into_iter()
             .chain(retention.as_ref().and_then(|it| it.column.as_deref()))
@@ -288,7 +299,8 @@ impl ScheduleTable {
                 ("$former_names$", &text_array(former_names)),
                 ("$current_names$", &text_array(current_names)),
                 ("$ids$", &text_array(self.candidate_columns(Role::Id))),
-                // These columns get an index, so that the application can cancel events by their ID or aggregate ID.
+                // These columns get an index, so that the application can cancel events by their
+                // ID or aggregate ID.
                 (
                     "$indexed$",
                     &text_array(

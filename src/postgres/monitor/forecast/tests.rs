@@ -1,8 +1,8 @@
 //! Tests the forecast of how many seconds remain until a slot exceeds its WAL limit.
 //!
-//! Each test drives a simulated server, which writes WAL and advances its slot one sample at a time. The forecast needs
-//! six samples, averages over the last 90 s, and is `None` while the slot keeps up or the limit is over 30 days away.
-//! The assertion messages call a sample a *look*.
+//! Each test drives a simulated server, which writes WAL and advances its slot one sample at a
+//! time. The forecast needs six samples, averages over the last 90 s, and is `None` while the slot
+//! keeps up or the limit is over 30 days away. The assertion messages call a sample a *look*.
 
 use proptest::prelude::*;
 
@@ -18,7 +18,8 @@ struct Server {
     now: Duration,
     wal_end: u64,
     restart_lsn: u64,
-    /// The slot's `confirmed_flush_lsn`, whose movement tells the forecaster that a client reads the slot. With `None`, it assumes so.
+    /// The slot's `confirmed_flush_lsn`, whose movement tells the forecaster that a client reads
+    /// the slot. With `None`, it assumes so.
     confirmed: Option<u64>,
     limit: u64,
 }
@@ -41,7 +42,8 @@ impl Server {
         self.limit as i64 - (self.wal_end - self.restart_lsn) as i64
     }
 
-    /// Writes `bytes` of WAL during one interval, takes a sample, and returns the forecast in seconds.
+    /// Writes `bytes` of WAL during one interval, takes a sample, and returns the forecast in
+    /// seconds.
     fn write_and_forecast(&mut self, bytes: u64) -> Option<f64> {
         self.now += self.growth.interval;
         self.wal_end += bytes;
@@ -62,7 +64,8 @@ fn steady_growth_is_forecast_to_the_second() {
     let mut server = Server::new(1000 * MIB);
     let forecast: Vec<_> = (0..10).map(|_| server.write_and_forecast(5 * MIB)).collect();
     assert_eq!(forecast[..5], [None; 5], "too early");
-    // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample. Four samples later, 950 MiB remain.
+    // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample. Four samples later, 950
+    // MiB remain.
     assert_eq!(forecast[5], Some(970.0));
     assert_eq!(forecast[9], Some(950.0));
 }
@@ -90,7 +93,8 @@ fn the_forecast_rises_and_then_disappears_when_writes_stop() {
     assert!(forecast[first_without_forecast..].iter().all(Option::is_none), "{forecast:?}");
 }
 
-/// A healthy slot's `restart_lsn` advances only about every 15 s, so many samples at 1 s intervals show no movement.
+/// A healthy slot's `restart_lsn` advances only about every 15 s, so many samples at 1 s intervals
+/// show no movement.
 #[test]
 fn an_active_slot_has_no_forecast_before_restart_lsn_first_advances() {
     let mut server = Server::new(1000 * MIB);
@@ -191,7 +195,8 @@ fn a_wal_position_that_moves_backwards_resets_the_forecast() {
     assert_eq!(server.write_and_forecast(0), None);
     assert_eq!(server.growth.bytes_per_second(), None);
     let forecast: Vec<_> = (0..5).map(|_| server.write_and_forecast(5 * MIB)).collect();
-    // The new history began with the sample right after the failover, so the last of these five is its sixth.
+    // The new history began with the sample right after the failover, so the last of these five is
+    // its sixth.
     assert!(forecast[..4].iter().all(Option::is_none) && forecast[4].is_some(), "{forecast:?}");
 }
 

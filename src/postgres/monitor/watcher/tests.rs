@@ -1,10 +1,13 @@
-//! Tests the lag, forecasts and warnings that the slot monitor's `Watcher` derives from synthetic samples of a server.
+//! Tests the lag, forecasts and warnings that the slot monitor's `Watcher` derives from synthetic
+//! samples of a server.
 //!
-//! `seconds_to_exhaustion` is the forecast of when the slot exceeds `max_slot_wal_keep_size` and is lost. In the tests of forecasts,
-//! the WAL grows by 1 MiB/s, so a forecast in seconds equals the space that is left in MiB.
+//! `seconds_to_exhaustion` is the forecast of when the slot exceeds `max_slot_wal_keep_size` and is
+//! lost. In the tests of forecasts, the WAL grows by 1 MiB/s, so a forecast in seconds equals the
+//! space that is left in MiB.
 //!
-//! Once its lag exceeds the *WAL budget*, a relay parks the waiting events so that its slot can advance. The forecast allows 120 s
-//! for that advance. `parking_headroom` is how much more WAL can be written before parking reaches its limit.
+//! Once its lag exceeds the *WAL budget*, a relay parks the waiting events so that its slot can
+//! advance. The forecast allows 120 s for that advance. `parking_headroom` is how much more WAL can
+//! be written before parking reaches its limit.
 
 use serde_json::json;
 
@@ -20,8 +23,9 @@ fn relay_status() -> RelayStatus {
     RelayStatus { slot: Some("mine".to_owned()), ..RelayStatus::default() }
 }
 
-/// Returns a sample in which the WAL ends `lag_bytes` past the slot. The slot may retain 100 MiB. The relay's role may
-/// see the sessions of other roles (`sees_others`), and list the WAL files (`lists_wal`).
+/// Returns a sample in which the WAL ends `lag_bytes` past the slot. The slot may retain 100 MiB.
+/// The relay's role may see the sessions of other roles (`sees_others`), and list the WAL files
+/// (`lists_wal`).
 fn sample_with_lag(lag_bytes: u64) -> ServerSample {
     let start = Lsn::new(SLOT_LSN).to_string();
     let sample = json!({
@@ -51,7 +55,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// `wal_volume` is the configured size or path of the WAL's volume. With `None`, the disk is not monitored.
+    /// `wal_volume` is the configured size or path of the WAL's volume. With `None`, the disk is
+    /// not monitored.
     fn new(wal_volume: Option<WalVolume>) -> Self {
         let interval = Duration::from_secs(5);
         let config = MonitorConfig { interval, all_slots: false, wal_volume };
@@ -99,8 +104,9 @@ fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
     );
     // The unconfirmed WAL predates the first sample, so only its file can date it.
     assert!(requests_listing(2, sample_with_lag(MIB)), "before the first look something was left");
-    // The end of the WAL moves backwards, as if another server had answered, so the watcher discards its earlier samples. The slot
-    // has confirmed all WAL, so there is no WAL whose age is needed.
+    // The end of the WAL moves backwards, as if another server had answered, so the watcher
+    // discards its earlier samples. The slot has confirmed all WAL, so there is no WAL whose
+    // age is needed.
     assert!(
         !requests_listing(3, sample_with_lag(0)),
         "all is confirmed: another server's position, in truth"
@@ -165,7 +171,8 @@ fn the_disk_forecast_uses_the_configured_volume_size_or_path() {
         let mut fixture = Fixture { disk, ..Fixture::new(wal_volume) };
         fixture.reports(10)[9].seconds_to_full_disk
     };
-    // The WAL files occupy 200 of the 1,000 MiB. If they cannot be listed, the 50 MiB that the slot retains by then count instead.
+    // The WAL files occupy 200 of the 1,000 MiB. If they cannot be listed, the 50 MiB that the slot
+    // retains by then count instead.
     let size = || Some(WalVolume::Size(1000 * MIB));
     let files = WalFiles { used_bytes: Some(200 * MIB), segment_age_seconds: None };
     assert_eq!(
@@ -199,8 +206,9 @@ fn a_missing_slot_is_named_in_the_report() {
     assert!(report.missing.iter().any(|line| line.contains("`mine`")), "{:?}", report.missing);
 }
 
-/// Returns the report after 50 s at 1 MiB/s, when the slot has 50 MiB left and the volume 1,950 MiB. `budget` is the
-/// state of the relay's WAL budget, the lag beyond which it parks events. `change` modifies each sample.
+/// Returns the report after 50 s at 1 MiB/s, when the slot has 50 MiB left and the volume 1,950
+/// MiB. `budget` is the state of the relay's WAL budget, the lag beyond which it parks events.
+/// `change` modifies each sample.
 fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut ServerSample)) -> SlotReport {
     let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
     fixture.relay.wal_budget = budget;
@@ -213,10 +221,12 @@ fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut ServerSample)) ->
     report
 }
 
-/// The slots are lost at 100 MiB, long before they could fill the volume. No such limit applies to WAL that waits for the archiver.
+/// The slots are lost at 100 MiB, long before they could fill the volume. No such limit applies to
+/// WAL that waits for the archiver.
 #[test]
 fn the_slot_limit_bounds_slots_but_not_the_archiver() {
-    // `file` is the WAL file that the archiver tried last. If that attempt failed, it still needs this file, and otherwise the next one.
+    // `file` is the WAL file that the archiver tried last. If that attempt failed, it still needs
+    // this file, and otherwise the next one.
     let with_last_archive_attempt = |file: &str, has_failed| {
         let archiver = json!({"file": file, "has_failed": has_failed, "segment_size": 16 * MIB});
         forecast(None, |sample| {
@@ -224,8 +234,8 @@ fn the_slot_limit_bounds_slots_but_not_the_archiver() {
             sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)));
         })
     };
-    // The WAL ends 50 MiB after the start of segment 0x40. With 16 MiB per segment, that is in segment 0x43,
-    // so an archiver that has finished 0x42 keeps up.
+    // The WAL ends 50 MiB after the start of segment 0x40. With 16 MiB per segment, that is in
+    // segment 0x43, so an archiver that has finished 0x42 keeps up.
     let healthy = with_last_archive_attempt("000000010000000000000042", false);
     assert_eq!((healthy.seconds_to_exhaustion, healthy.seconds_to_full_disk), (Some(50.0), None));
 
@@ -260,19 +270,22 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
             change(sample);
         })
     };
-    // Parking absorbs 5,000 MiB of WAL, and only then do the remaining 1,950 MiB of the volume fill.
+    // Parking absorbs 5,000 MiB of WAL, and only then do the remaining 1,950 MiB of the volume
+    // fill.
     let report = without_slot_limit(|_| {});
     assert_eq!(
         (report.seconds_to_full_parking, report.seconds_to_full_disk),
         (Some(5000.0), Some(6950.0))
     );
-    // Parking would advance the slot at 180 MiB, which is the budget plus 120 s of WAL. The slot's limit of 100 MiB comes first.
+    // Parking would advance the slot at 180 MiB, which is the budget plus 120 s of WAL. The slot's
+    // limit of 100 MiB comes first.
     assert_eq!(
         forecast(budget, |_| {}).seconds_to_exhaustion,
         Some(50.0),
         "the limit is reached first"
     );
-    // Parking cannot release WAL that another slot or a long transaction holds. A transaction counts as long from an age of 60 s.
+    // Parking cannot release WAL that another slot or a long transaction holds. A transaction
+    // counts as long from an age of 60 s.
     let held = without_slot_limit(|sample| {
         sample.report.holding.push(HoldingTransaction { age_seconds: 90.0, ..Default::default() });
     });
@@ -283,8 +296,9 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }
 
-/// A slot that keeps advancing normally gets no forecast. Once the parking table is full (`StoreUnavailable`), the slot will advance
-/// no further, so its remaining 50 MiB are expected to fill.
+/// A slot that keeps advancing normally gets no forecast. Once the parking table is full
+/// (`StoreUnavailable`), the slot will advance no further, so its remaining 50 MiB are expected to
+/// fill.
 #[test]
 fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
     let budget = BudgetStatus { state: BudgetState::StoreUnavailable, ..BudgetStatus::default() };
@@ -295,12 +309,14 @@ fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
     assert_eq!(forecast(Some(budget), keep_slot_at_wal_end).seconds_to_exhaustion, Some(50.0));
 }
 
-/// A standby instance assumes that the active instances park events to advance their slots. It stops assuming that once
-/// a slot retains more than the budget plus 120 s of WAL, which is 180 MiB here.
+/// A standby instance assumes that the active instances park events to advance their slots. It
+/// stops assuming that once a slot retains more than the budget plus 120 s of WAL, which is 180 MiB
+/// here.
 #[test]
 fn a_standby_assumes_that_active_shards_park_until_their_lag_disproves_it() {
-    // Returns what is forecast to fill the disk after `samples` samples, each of which adds 5 MiB to both slots' lag. `is_shard` says
-    // whether the second slot belongs to another shard of this relay's set.
+    // Returns what is forecast to fill the disk after `samples` samples, each of which adds 5 MiB
+    // to both slots' lag. `is_shard` says whether the second slot belongs to another shard of
+    // this relay's set.
     let filled_by = |samples: u64, budget: Option<u64>, is_shard: bool| {
         let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
         fixture.relay.state = State::Standby { holder: String::new() };
@@ -341,7 +357,8 @@ fn the_trend_of_an_outage_is_ignored_until_the_slot_has_had_time_to_advance() {
         fixture.report_at(seconds, sample).seconds_to_exhaustion
     };
 
-    // The outage lasts for 50 s. `Waiting` means that events wait for an unavailable destination, and `Idle` that none do.
+    // The outage lasts for 50 s. `Waiting` means that events wait for an unavailable destination,
+    // and `Idle` that none do.
     for seconds in (5..=50).step_by(5) {
         forecast_at(seconds, BudgetState::Waiting);
     }

@@ -1,5 +1,6 @@
-//! Logs a replication connection in: sends the startup message, and authenticates with SCRAM, MD5 or a cleartext password
-//! (PostgreSQL manual, "Message Flow: Start-up"). A cleartext password is sent only over TLS or a Unix socket.
+//! Logs a replication connection in: sends the startup message, and authenticates with SCRAM, MD5
+//! or a cleartext password (PostgreSQL manual, "Message Flow: Start-up"). A cleartext password is
+//! sent only over TLS or a Unix socket.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "log in for replication";
 
-/// Overrides the role's and the database's settings that could change pgoutput's text, hide its warnings or end the session.
+/// Overrides the role's and the database's settings that could change pgoutput's text, hide its
+/// warnings or end the session.
 const FIXED_SESSION_SETTINGS: [(&str, &str); 11] = [
     ("datestyle", "ISO"),
     ("intervalstyle", "postgres"),
@@ -37,7 +39,8 @@ const FIXED_SESSION_SETTINGS: [(&str, &str); 11] = [
 ];
 
 impl Connection {
-    /// Logs in with `parameters`, which are the `application_name` and an optional `wal_sender_timeout`.
+    /// Logs in with `parameters`, which are the `application_name` and an optional
+    /// `wal_sender_timeout`.
     ///
     /// A failed login may get one more attempt; see [`Fallback`].
     pub(super) fn log_in(
@@ -46,8 +49,9 @@ impl Connection {
         parameters: (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // `transport.fallback` is set if the TLS handshake has failed, and the transport was reopened without TLS. This login is then the
-        // second and last attempt. If it fails too, `failure_to_report` decides what to report of the two failures.
+        // `transport.fallback` is set if the TLS handshake has failed, and the transport was
+        // reopened without TLS. This login is then the second and last attempt. If it fails
+        // too, `failure_to_report` decides what to report of the two failures.
         if let Some(fallback) = self.transport.fallback.take() {
             let second_attempt = self.start_up(&fallback.settings, parameters, deadline);
             return second_attempt.map_err(|failure| fallback.failure_to_report(failure));
@@ -73,8 +77,9 @@ impl Connection {
         (application_name, wal_sender_timeout): (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // The settings go into `options`, because Neon's proxy forwards only the startup parameters listed below.
-        // The relay's settings come after the user's own options, because the last value of a setting wins.
+        // The settings go into `options`, because Neon's proxy forwards only the startup parameters
+        // listed below. The relay's settings come after the user's own options, because the
+        // last value of a setting wins.
         let mut options = settings.options.clone().unwrap_or_default();
         // A pooler rejects or drops this custom setting, which is how the relay detects one.
         options.push_str(&format!(" {DIRECT_OPTION}"));
@@ -159,7 +164,8 @@ impl Connection {
             _ if !offered.contains(&SCRAM_SHA_256) => {
                 return Err(Failure::fixable("the server does not offer SCRAM-SHA-256"));
             }
-            // Declaring support for binding lets the server detect an attacker who removed its offer of SCRAM-SHA-256-PLUS.
+            // Declaring support for binding lets the server detect an attacker who removed its
+            // offer of SCRAM-SHA-256-PLUS.
             Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
             None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
         };

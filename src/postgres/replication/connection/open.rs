@@ -1,4 +1,5 @@
-//! Opens the transport of a replication connection: connects a TCP or Unix socket, and negotiates TLS as `sslmode` requires.
+//! Opens the transport of a replication connection: connects a TCP or Unix socket, and negotiates
+//! TLS as `sslmode` requires.
 
 use std::io::{self, Read, Write};
 
@@ -14,7 +15,8 @@ use crate::postgres::client::Settings;
 use crate::postgres::client::tls::{self, Fallback};
 use crate::primitives::failure::Failure;
 
-/// Opens a transport. If the TLS handshake fails under `sslmode=prefer`, falls back to a new, unencrypted socket.
+/// Opens a transport. If the TLS handshake fails under `sslmode=prefer`, falls back to a new,
+/// unencrypted socket.
 pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, Failure> {
     match open_without_fallback(settings, deadline)? {
         Ok(transport) => Ok(transport),
@@ -30,8 +32,9 @@ pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, 
     }
 }
 
-/// Makes one attempt to open a transport. The inner error is a failed TLS handshake, after which the caller may fall back
-/// to plaintext. The outer error is any other failure, including a timeout.
+/// Makes one attempt to open a transport. The inner error is a failed TLS handshake, after which
+/// the caller may fall back to plaintext. The outer error is any other failure, including a
+/// timeout.
 pub(super) fn open_without_fallback(
     settings: &Settings,
     deadline: Instant,
@@ -53,13 +56,15 @@ pub(super) fn open_without_fallback(
     Ok(encrypted.map(|tls| Transport { socket, tls: Some(tls), fallback: None }))
 }
 
-/// Sends an SSLRequest, unless TLS is off or `sslnegotiation=direct` skips it. Returns whether a TLS handshake must follow.
+/// Sends an SSLRequest, unless TLS is off or `sslnegotiation=direct` skips it. Returns whether a
+/// TLS handshake must follow.
 fn request_tls(
     settings: &Settings,
     socket: &mut Socket,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    // Direct negotiation starts the handshake without a request. In the other case TLS is off, so no handshake follows.
+    // Direct negotiation starts the handshake without a request. In the other case TLS is off, so
+    // no handshake follows.
     if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }
@@ -67,7 +72,8 @@ fn request_tls(
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     let mut answer = [0];
-    // Exactly one byte is read, so that plaintext that an attacker injected after it cannot pass as encrypted data.
+    // Exactly one byte is read, so that plaintext that an attacker injected after it cannot pass as
+    // encrypted data.
     set_read_deadline(socket, deadline)
         .and_then(|()| socket.write_all(&request))
         .and_then(|()| socket.read_exact(&mut answer))
@@ -78,7 +84,8 @@ fn request_tls(
     tls::is_request_accepted(settings, answer)
 }
 
-/// Performs the TLS handshake and verifies the server. The outer error comes from the socket, and the inner one from TLS.
+/// Performs the TLS handshake and verifies the server. The outer error comes from the socket, and
+/// the inner one from TLS.
 fn handshake(
     settings: &Settings,
     session: Ssl,

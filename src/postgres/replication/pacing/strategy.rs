@@ -1,4 +1,5 @@
-//! Chooses the faster of the two strategies with which the replication socket paces its reads of a backlog.
+//! Chooses the faster of the two strategies with which the replication socket paces its reads of a
+//! backlog.
 //!
 //! Filling is slower than short pauses if the server or a proxy has a small send buffer, because
 //! the walsender then blocks during each pause. The selector therefore alternates between a normal
@@ -50,7 +51,8 @@ impl StrategySelector {
         self.baseline_rate.is_some()
     }
 
-    /// Records that `bytes` were read in the time `elapsed`, and starts the next phase if the current one is over.
+    /// Records that `bytes` were read in the time `elapsed`, and starts the next phase if the
+    /// current one is over.
     pub(super) fn record(&mut self, bytes: usize, elapsed: Duration) {
         self.phase_bytes = self.phase_bytes.saturating_add(bytes);
         self.phase_elapsed += elapsed;

@@ -1,6 +1,8 @@
-//! Decodes one pgoutput [`Message`] from its bytes (PostgreSQL manual, "Logical Replication Message Formats").
+//! Decodes one pgoutput [`Message`] from its bytes (PostgreSQL manual, "Logical Replication Message
+//! Formats").
 //!
-//! Every read is bounds-checked, and every count is checked against the remaining bytes before anything is allocated.
+//! Every read is bounds-checked, and every count is checked against the remaining bytes before
+//! anything is allocated.
 
 use bytes::{Buf, Bytes, TryGetError};
 
@@ -10,12 +12,13 @@ use crate::primitives::lsn::Lsn;
 
 /// The microseconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const POSTGRES_EPOCH_MICROS: i64 = 946_684_800_000_000;
-/// The minimum size of a column in a Relation message: flags (1), an empty name (1), type (4) and modifier (4).
+/// The minimum size of a column in a Relation message: flags (1), an empty name (1), type (4) and
+/// modifier (4).
 const MIN_COLUMN_BYTES: usize = 10;
 
 impl Message {
-    /// Decodes `bytes`, the payload of one XLogData, as exactly one message. The row of an Insert remains an unparsed
-    /// slice of `bytes`, which the caller must validate.
+    /// Decodes `bytes`, the payload of one XLogData, as exactly one message. The row of an Insert
+    /// remains an unparsed slice of `bytes`, which the caller must validate.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let kind = bytes.try_get_u8().map_err(|_| DecodeError::Empty)?;
         let body = |message_name| Body { message: message_name, rest: bytes };
@@ -150,13 +153,15 @@ fn logical_message(body: &mut Body, has_content: bool) -> Result<Message, Decode
         body.require_remaining(length, "content")?;
         Ok(body.rest.split_to(length))
     } else {
-        // This `Err` is not a decoding error. It is how a `LogicalMessage` records the length of content that was discarded.
+        // This `Err` is not a decoding error. It is how a `LogicalMessage` records the length of
+        // content that was discarded.
         Err(u32::try_from(length).unwrap_or(u32::MAX))
     };
     Ok(Message::Logical(LogicalMessage { is_transactional, lsn, prefix, content }))
 }
 
-/// A cursor over the body of one message. Each method's `field` is the name of the field for error messages.
+/// A cursor over the body of one message. Each method's `field` is the name of the field for error
+/// messages.
 struct Body {
     /// The name of the message type, for error messages.
     message: &'static str,
@@ -215,7 +220,8 @@ impl Body {
         Ok(bytes)
     }
 
-    /// Reads a length or count, which must not be negative. The caller must check it against the remaining bytes.
+    /// Reads a length or count, which must not be negative. The caller must check it against the
+    /// remaining bytes.
     fn count(&mut self, field: &'static str) -> Result<usize, DecodeError> {
         let value = self.rest.try_get_i32().map_err(self.truncated(field))?;
         let message = self.message;
@@ -239,7 +245,8 @@ impl Body {
         Err(DecodeError::Unexpected { message: self.message, field, byte })
     }
 
-    /// Reads the relation ID of an Update or Delete, and discards its tuples. The first tuple must have one of the `kinds`.
+    /// Reads the relation ID of an Update or Delete, and discards its tuples. The first tuple must
+    /// have one of the `kinds`.
     fn relation_id_skipping_tuples(&mut self, kinds: &[u8]) -> Result<u32, DecodeError> {
         let relation_id = self.u32("relation id")?;
         self.expect_one_of(kinds, "row kind")?;

@@ -1,7 +1,8 @@
 //! Determines from the catalogs whether a publication covers the configured tables, and lists its
 //! omissions.
 //!
-//! - `facts` reads what the catalogs say about one relation, and derives which of its rows and columns are streamed.
+//! - `facts` reads what the catalogs say about one relation, and derives which of its rows and
+//!   columns are streamed.
 //! - `table` holds that result, a `TableCoverage`, and words its omissions and their fixes.
 
 mod table;
@@ -31,32 +32,41 @@ WHERE pubname = $1::text::name";
 /// The result of comparing a publication with the configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// What the publication lacks. If this is empty, every insert arrives with all required columns.
+    /// What the publication lacks. If this is empty, every insert arrives with all required
+    /// columns.
     ///
-    /// Each message begins with the table or publication that must change. A missing publication is a *definite* failure, which halts
-    /// the relay. The other omissions are *fixable*: the relay waits until an operator has fixed them.
+    /// Each message begins with the table or publication that must change. A missing publication
+    /// is a *definite* failure, which halts the relay. The other omissions are *fixable*: the
+    /// relay waits until an operator has fixed them.
     pub omissions: Vec<Failure>,
-    /// The tables that only need to be added to the publication, each with its required row filter. They are omissions too.
+    /// The tables that only need to be added to the publication, each with its required row
+    /// filter. They are omissions too.
     pub unlisted: Vec<(TableName, Option<String>)>,
-    /// Whether a shard's table is published without the shard's row filter. That is an omission too.
+    /// Whether a shard's table is published without the shard's row filter. That is an omission
+    /// too.
     pub has_wrong_filter: bool,
-    /// Maps every partition and inheritance child, at any depth, to its configured table. Rows that were written before
-    /// `publish_via_partition_root` was set still arrive under their partition's name.
+    /// Maps every partition and inheritance child, at any depth, to its configured table. Rows
+    /// that were written before `publish_via_partition_root` was set still arrive under their
+    /// partition's name.
     pub partitions: HashMap<TableName, TableName>,
-    /// The value that `init` should give the `publish` option. It is set if the option lacks an operation that a table's `on_update`,
-    /// `on_delete` or `on_truncate` needs, or if a shard's publication publishes updates or deletes.
+    /// The value that `init` should give the `publish` option. It is set if the option lacks an
+    /// operation that a table's `on_update`, `on_delete` or `on_truncate` needs, or if a
+    /// shard's publication publishes updates or deletes.
     pub corrected_publish_option: Option<String>,
-    /// The tables on which the application's updates or deletes fail, because the publication publishes them. Each comes
-    /// with the relations that lack a replica identity: the table itself, or some of its partitions.
+    /// The tables on which the application's updates or deletes fail, because the publication
+    /// publishes them. Each comes with the relations that lack a replica identity: the table
+    /// itself, or some of its partitions.
     pub without_replica_identity: Vec<(TableName, Vec<TableName>)>,
-    /// The tables with a row filter or column list, each with its description. These are deliberate, and are not omissions.
+    /// The tables with a row filter or column list, each with its description. These are
+    /// deliberate, and are not omissions.
     pub restricted: Vec<(TableName, String)>,
-    /// The tables that are configured by name but do not exist, each with the index of its entry in `omissions`.
+    /// The tables that are configured by name but do not exist, each with the index of its entry
+    /// in `omissions`.
     pub missing: Vec<(usize, TableName)>,
 }
 
-/// Checks how well the publication covers `tables`. `required_columns` has one list for each table, in the same order.
-/// `filters` is empty unless the relay is a shard.
+/// Checks how well the publication covers `tables`. `required_columns` has one list for each table,
+/// in the same order. `filters` is empty unless the relay is a shard.
 pub async fn coverage(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -106,16 +116,18 @@ pub async fn coverage(
 
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let relations = read_relation_facts(session, &names, publication).await?;
-    // `relations` also has the inheritance children, for which `child` is set. They are checked afterwards. `index` is the position in
-    // `tables` of the table itself, or of the table that the child inherits from.
+    // `relations` also has the inheritance children, for which `child` is set. They are checked
+    // afterwards. `index` is the position in `tables` of the table itself, or of the table that
+    // the child inherits from.
     let configured = relations.iter().filter(|facts| facts.child.is_none());
     let mut coverage_by_index: HashMap<usize, TableCoverage> =
         configured.map(|facts| (facts.index, facts.coverage())).collect();
     for (index, (config, columns)) in tables.iter().zip(required_columns).enumerate() {
         let name = TableName::from(config);
         let Some(table_coverage) = coverage_by_index.remove(&index) else {
-            // The table does not exist. `source.tables` has only the tables that are configured by name. Any other one matched a pattern
-            // and has since been dropped, which is not an error.
+            // The table does not exist. `source.tables` has only the tables that are configured by
+            // name. Any other one matched a pattern and has since been dropped, which
+            // is not an error.
             if !source.tables.contains(config) {
                 continue;
             }
@@ -161,8 +173,9 @@ pub async fn coverage(
 }
 
 impl Coverage {
-    /// Returns the table's omission as `(problem, fix)`, if it has one, and records what `init` can repair. `columns` and
-    /// `filter` are the columns and the shard's row filter that the publication must have.
+    /// Returns the table's omission as `(problem, fix)`, if it has one, and records what `init` can
+    /// repair. `columns` and `filter` are the columns and the shard's row filter that the
+    /// publication must have.
     fn check_table(
         &mut self,
         table_coverage: &TableCoverage,
@@ -174,7 +187,8 @@ impl Coverage {
         let publication = &source.publication;
         let omission = table_coverage.first_omission(name, &source.publication, columns);
         let is_shard = source.sharding.has_multiple_shards();
-        // A shard's row filter hashes one column of the table. No filter was generated if the table lacks a suitable column.
+        // A shard's row filter hashes one column of the table. No filter was generated if the table
+        // lacks a suitable column.
         if is_shard && filter.is_none() {
             let problem = "has no usable shard column".to_owned();
             return Some((problem, format!("`{CHECK}` names the cause")));
@@ -182,7 +196,8 @@ impl Coverage {
 
         if table_coverage.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
-            // The usual fix is a plain `ADD TABLE`. A shard needs `init` instead, which also adds the row filter.
+            // The usual fix is a plain `ADD TABLE`. A shard needs `init` instead, which also adds
+            // the row filter.
             return omission
                 .map(|(problem, fix)| (problem, if is_shard { format!("`{INIT}`") } else { fix }));
         }
@@ -197,7 +212,8 @@ impl Coverage {
         ))
     }
 
-    /// Checks the inheritance children in `relations`. Their rows belong to the configured table, so they must be covered too.
+    /// Checks the inheritance children in `relations`. Their rows belong to the configured table,
+    /// so they must be covered too.
     fn check_inheritance_children(
         &mut self,
         relations: &[RelationFacts],
@@ -230,7 +246,8 @@ impl Coverage {
     }
 }
 
-/// Reads `tables` and their inheritance children with one statement. A table that does not exist is left out.
+/// Reads `tables` and their inheritance children with one statement. A table that does not exist is
+/// left out.
 async fn read_relation_facts(
     session: &SqlSession,
     tables: &[TableName],

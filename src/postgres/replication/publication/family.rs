@@ -94,11 +94,13 @@ struct PublicationSchemaRow {
 }
 
 impl Family {
-    /// Returns a text that identifies the catalog rows that publish the table. If it differs from an earlier one, the publication may
-    /// have omitted rows in between. Returns `None` if some inserts are not streamed at all, not even under a relative's name.
+    /// Returns a text that identifies the catalog rows that publish the table. If it differs from
+    /// an earlier one, the publication may have omitted rows in between. Returns `None` if some
+    /// inserts are not streamed at all, not even under a relative's name.
     ///
-    /// The format is `table OID/publication OID/publication xmin/entry OIDs#suffix`, where the suffix has the entries of schemas and
-    /// inheritance children. Earlier releases of pgoutbox stored only the part before `#`.
+    /// The format is `table OID/publication OID/publication xmin/entry OIDs#suffix`, where the
+    /// suffix has the entries of schemas and inheritance children. Earlier releases of pgoutbox
+    /// stored only the part before `#`.
     pub fn fingerprint(&self) -> Option<String> {
         let publication = self.publication.as_ref()?;
         if !self.streams_inserts(publication) {
@@ -116,7 +118,8 @@ impl Family {
         Some(if suffix.is_empty() { prefix } else { format!("{prefix}#{suffix}") })
     }
 
-    /// Returns the IDs of the transactions that wrote the catalog rows from which the fingerprint is built.
+    /// Returns the IDs of the transactions that wrote the catalog rows from which the fingerprint
+    /// is built.
     pub fn catalog_writer_xids(&self) -> Vec<u32> {
         let members = || self.table_and_ancestors().chain(&self.children);
         let mut writers = Vec::new();
@@ -145,7 +148,8 @@ impl Family {
     /// Whether the publication includes the table, directly or through an ancestor.
     pub(super) fn is_included(&self) -> bool {
         let is_listed = self.table_and_ancestors().any(FamilyMember::is_listed);
-        // In a publication of all tables, being listed means being excluded. A listed partition is still included if its ancestors are.
+        // In a publication of all tables, being listed means being excluded. A listed partition is
+        // still included if its ancestors are.
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
 
@@ -180,8 +184,8 @@ impl Family {
         if self.has_all_tables() { is_partition && !is_listed } else { is_listed }
     }
 
-    /// Whether every insert into the table is streamed under some name. A partition is covered through itself or any
-    /// ancestor, whereas each inheritance child needs its own entry.
+    /// Whether every insert into the table is streamed under some name. A partition is covered
+    /// through itself or any ancestor, whereas each inheritance child needs its own entry.
     fn streams_inserts(&self, publication: &PublicationRow) -> bool {
         let is_unlogged = self.table.kind == RelationKind::Ordinary
             && self.table.persistence == Persistence::Unlogged;
@@ -192,7 +196,8 @@ impl Family {
             && self.children.iter().all(|child| publication.covers(child))
     }
 
-    /// Returns the part of the fingerprint after `#`: the entries of inheritance children and of schemas, ordered by table OID.
+    /// Returns the part of the fingerprint after `#`: the entries of inheritance children and of
+    /// schemas, ordered by table OID.
     fn fingerprint_suffix(&self) -> String {
         let mut members: Vec<_> = self.table_and_ancestors().chain(&self.children).collect();
         members.sort_by_key(|member| member.oid);

@@ -5,8 +5,9 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
-/// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes partitions, whose rows
-/// arrive as rows of their root, and the system's and pgoutbox's schemas, which hold no outbox.
+/// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes
+/// partitions, whose rows arrive as rows of their root, and the system's and pgoutbox's schemas,
+/// which hold no outbox.
 const MATCHING_TABLES_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_class AS class
@@ -29,7 +30,8 @@ pub async fn matching_tables(
         .await
 }
 
-/// Returns the tables that are configured by name, followed by the other tables that currently match a pattern.
+/// Returns the tables that are configured by name, followed by the other tables that currently
+/// match a pattern.
 pub async fn configured_tables(
     session: &SqlSession,
     source: &PostgresConfig,

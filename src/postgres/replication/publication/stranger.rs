@@ -1,7 +1,8 @@
 //! Identifies a streamed table that has outbox columns but a name that is not configured.
 //!
-//! The WAL names a table as it was when the row was written. The table may be a new partition, or may since have been
-//! renamed, detached or dropped. The WAL reader uses the result to deliver its rows, ignore them, or stop if in doubt.
+//! The WAL names a table as it was when the row was written. The table may be a new partition, or
+//! may since have been renamed, detached or dropped. The WAL reader uses the result to deliver its
+//! rows, ignore them, or stop if in doubt.
 
 use std::time::Duration;
 
@@ -31,14 +32,15 @@ FROM ancestor
 JOIN pg_class AS class ON class.oid = ancestor.relid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 
-/// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$5` and `$6` are the schemas and
-/// names of the configured tables.
+/// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$5` and
+/// `$6` are the schemas and names of the configured tables.
 ///
-/// `$4` is the transaction that wrote the streamed row. `may_be_member` is true if rows of some configured table can arrive under
-/// another name. That applies to:
+/// `$4` is the transaction that wrote the streamed row. `may_be_member` is true if rows of some
+/// configured table can arrive under another name. That applies to:
 ///
-/// - a partitioned table, if `publish_via_partition_root` is off. The option may also have been off for this row if the publication
-///   was last changed by `$4` or a later transaction, which the comparison of the two ages detects.
+/// - a partitioned table, if `publish_via_partition_root` is off. The option may also have been off
+///   for this row if the publication was last changed by `$4` or a later transaction, which the
+///   comparison of the two ages detects.
 /// - an ordinary table that has or once had inheritance children.
 const UNPUBLISHED_TABLE_SQL: &str = "\
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
@@ -59,21 +61,24 @@ pub struct StreamedTable {
     pub name: TableName,
     /// The transaction that wrote the row.
     pub xid: u32,
-    /// Whether this is a renamed outbox table: the relay has read the same OID before, under a name that is still configured.
+    /// Whether this is a renamed outbox table: the relay has read the same OID before, under a
+    /// name that is still configured.
     pub is_renamed: bool,
-    /// Whether the relay's stored state refers to this table, by its OID, its name or a matching pattern.
+    /// Whether the relay's stored state refers to this table, by its OID, its name or a matching
+    /// pattern.
     pub is_known: bool,
 }
 
 /// What a streamed table with an unconfigured name has turned out to be.
 #[derive(Clone, Debug)]
 pub enum UnconfiguredTable {
-    /// Its rows belong to the given configured table. It is a partition or inheritance child that was added after the
-    /// stream started, or it is that table under a former name.
+    /// Its rows belong to the given configured table. It is a partition or inheritance child that
+    /// was added after the stream started, or it is that table under a former name.
     PartOf(TableName),
     /// It is not an outbox of this relay.
     Unrelated,
-    /// Its rows may be events, but the relay cannot tell of which table. The failure asks the operator to decide.
+    /// Its rows may be events, but the relay cannot tell of which table. The failure asks the
+    /// operator to decide.
     Ambiguous(Failure),
 }
 
@@ -105,7 +110,8 @@ pub async fn identify_unconfigured_table(
         return Ok(UnconfiguredTable::PartOf(root));
     }
 
-    // A table that is still published was left out of the configuration on purpose, unless it is a renamed outbox.
+    // A table that is still published was left out of the configuration on purpose, unless it is a
+    // renamed outbox.
     if is_published(session, publication, name).await? {
         return Ok(if table.is_renamed {
             UnconfiguredTable::Ambiguous(renamed_table_failure(name))
@@ -127,10 +133,13 @@ pub async fn identify_unconfigured_table(
         .await?;
     let facts: UnpublishedTableFacts = fact_rows.into_iter().next().unwrap_or_default();
 
-    // The name is no longer published. Its rows can safely be ignored only if all of the following holds:
+    // The name is no longer published. Its rows can safely be ignored only if all of the following
+    // holds:
     // - The stored state does not refer to the table.
-    // - The publication is implicit, so it would have streamed the table without anyone choosing it.
-    // - The table cannot have been part of a configured table, or it is `pg_repack`'s copy, which only duplicates other rows.
+    // - The publication is implicit, so it would have streamed the table without anyone choosing
+    //   it.
+    // - The table cannot have been part of a configured table, or it is `pg_repack`'s copy, which
+    //   only duplicates other rows.
     let is_outside_outbox = !facts.may_be_member || is_repack_copy(name);
     if !table.is_known && facts.is_implicit && is_outside_outbox {
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
@@ -150,8 +159,9 @@ pub async fn identify_unconfigured_table(
     )))
 }
 
-/// Counts the table's pending inserts in a temporary copy of the slot, and returns a phrase such as "its 3 rows". Returns
-/// `None` if it finds none, no slot is free for the copy, or decoding takes too long.
+/// Counts the table's pending inserts in a temporary copy of the slot, and returns a phrase such as
+/// "its 3 rows". Returns `None` if it finds none, no slot is free for the copy, or decoding takes
+/// too long.
 async fn describe_rows_in_slot(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -160,7 +170,8 @@ async fn describe_rows_in_slot(
     let slot = literal(source.slot.as_ref()?);
     let publication = literal(&escape_identifier(&source.publication));
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
-    // The argument `true` makes the copy temporary. An Insert message starts with `I` and the relation's OID.
+    // The argument `true` makes the copy temporary. An Insert message starts with `I` and the
+    // relation's OID.
     let sql = format!(
         "SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
          SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {MAX_DECODED_MESSAGES}
@@ -195,10 +206,12 @@ fn renamed_table_failure(name: &TableName) -> Failure {
 
 /// Returns the failure for a table that is neither configured nor published any more.
 ///
-/// The fix creates and publishes a table of that name again. The relay then delivers the old rows if the operator adds the name to
-/// the configuration, and otherwise ignores them as those of an unrelated table.
+/// The fix creates and publishes a table of that name again. The relay then delivers the old rows
+/// if the operator adds the name to the configuration, and otherwise ignores them as those of an
+/// unrelated table.
 ///
-/// `template_table` is the quoted name of a configured table to copy, and `rows` is a phrase such as "its 3 rows".
+/// `template_table` is the quoted name of a configured table to copy, and `rows` is a phrase such
+/// as "its 3 rows".
 fn vanished_table_failure(
     publication: &str,
     name: &TableName,

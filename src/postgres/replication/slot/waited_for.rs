@@ -1,4 +1,5 @@
-//! Finds the transactions that block the creation of a slot, so that the log and the timeout error can name them.
+//! Finds the transactions that block the creation of a slot, so that the log and the timeout error
+//! can name them.
 //!
 //! The creation waits for every transaction that is open when it starts, in any database.
 
@@ -12,8 +13,9 @@ use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// Returns the transaction whose lock the backend `$1` is waiting for. Slot creation waits for one such lock at a time.
-/// The query uses `pg_locks`, because every role may read it, unlike `backend_xid` in `pg_stat_activity`.
+/// Returns the transaction whose lock the backend `$1` is waiting for. Slot creation waits for one
+/// such lock at a time. The query uses `pg_locks`, because every role may read it, unlike
+/// `backend_xid` in `pg_stat_activity`.
 const BLOCKERS_SQL: &str = "\
 SELECT waits.transactionid AS xid,
        holder.pid,
@@ -37,7 +39,8 @@ WHERE waits.pid = $1
 #[derive(Debug, Deserialize)]
 pub(super) struct SlotCreationBlocker {
     xid: String,
-    /// The transaction's backend. `None` if the transaction is prepared, or ended while the query ran.
+    /// The transaction's backend. `None` if the transaction is prepared, or ended while the query
+    /// ran.
     pid: Option<i32>,
     /// The identifier of a prepared transaction.
     gid: Option<String>,
@@ -46,8 +49,8 @@ pub(super) struct SlotCreationBlocker {
     age_seconds: Option<i64>,
 }
 
-/// Logs and returns the transactions that block the backend `pid`, which is creating the slot. `session` must be another
-/// connection. Returns `None` if the query fails.
+/// Logs and returns the transactions that block the backend `pid`, which is creating the slot.
+/// `session` must be another connection. Returns `None` if the query fails.
 pub(super) async fn find_and_log_blockers(
     session: &SqlSession,
     slot_name: &str,
@@ -62,7 +65,8 @@ pub(super) async fn find_and_log_blockers(
     Some(found)
 }
 
-/// Returns the failure for a creation that timed out. `blocker` is the transaction that it last waited for, if known.
+/// Returns the failure for a creation that timed out. `blocker` is the transaction that it last
+/// waited for, if known.
 pub(super) fn creation_timeout_failure(
     slot_name: &str,
     timeout: Duration,

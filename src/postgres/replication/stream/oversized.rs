@@ -1,6 +1,8 @@
-//! Reads an oversized XLogData message in pieces, and shortens it, so that the replication stream never buffers it whole.
+//! Reads an oversized XLogData message in pieces, and shortens it, so that the replication stream
+//! never buffers it whole.
 //!
-//! - An Insert keeps its small values, so that the event can be identified and ordered. A large value leaves only its length.
+//! - An Insert keeps its small values, so that the event can be identified and ordered. A large
+//!   value leaves only its length.
 //! - A logical message keeps its prefix and the length of its content.
 //! - Any other message is discarded.
 //!
@@ -24,7 +26,8 @@ const VALUE_HEADER_BYTES: usize = 1 + LENGTH_BYTES;
 const INSERT_HEADER_BYTES: usize = 8;
 /// The size of a logical message before its prefix: `M`, the flags and the LSN.
 const PREFIX_OFFSET: usize = 10;
-/// The size of a logical message before its content, with the longest prefix that can be configured and its NUL.
+/// The size of a logical message before its content, with the longest prefix that can be configured
+/// and its NUL.
 const MAX_LOGICAL_HEADER_BYTES: usize = PREFIX_OFFSET + MAX_MESSAGE_PREFIX_BYTES + 1 + LENGTH_BYTES;
 
 /// The error for a message that is not XLogData, or whose row is malformed.
@@ -74,8 +77,9 @@ impl OversizedMessageReader {
         wanted.min(self.remaining_bytes).max(1)
     }
 
-    /// Consumes as much of `bytes` as possible. Returns the number of bytes consumed and, once the message has ended, its
-    /// shortened form, or `Frame::Other` if it was discarded. The caller must pass the unconsumed bytes again.
+    /// Consumes as much of `bytes` as possible. Returns the number of bytes consumed and, once the
+    /// message has ended, its shortened form, or `Frame::Other` if it was discarded. The caller
+    /// must pass the unconsumed bytes again.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(usize, Option<Frame>), Malformed> {
         let available = bytes.get(..self.remaining_bytes).unwrap_or(bytes);
         let mut rest = available;
@@ -91,7 +95,8 @@ impl OversizedMessageReader {
             return Ok((used, None));
         }
 
-        // The message has ended. It is malformed if a column, or the rest of a skipped value, is still expected.
+        // The message has ended. It is malformed if a column, or the rest of a skipped value, is
+        // still expected.
         let frame = match (self.remaining_columns, self.bytes_to_skip) {
             (Some(0), 0) if self.shortened.is_empty() => Frame::Other,
             (Some(0), 0) => Frame::Data(self.shortened.split().freeze()),
@@ -100,7 +105,8 @@ impl OversizedMessageReader {
         Ok((used, Some(frame)))
     }
 
-    /// Consumes the next part of the message from `rest`. Returns `false` if more bytes must arrive first.
+    /// Consumes the next part of the message from `rest`. Returns `false` if more bytes must arrive
+    /// first.
     fn step(&mut self, rest: &mut &[u8]) -> Result<bool, Malformed> {
         if self.bytes_to_skip > 0 {
             let skipped = self.bytes_to_skip.min(rest.len());
@@ -118,7 +124,8 @@ impl OversizedMessageReader {
         }
     }
 
-    /// Consumes the headers of the XLogData (`w`) and of its pgoutput message. Returns `false` if they are incomplete.
+    /// Consumes the headers of the XLogData (`w`) and of its pgoutput message. Returns `false` if
+    /// they are incomplete.
     fn read_headers(&mut self, rest: &mut &[u8]) -> Result<bool, Malformed> {
         let Some((header, message)) = rest.split_at_checked(XLOG_DATA_HEADER_BYTES) else {
             return Ok(false);
@@ -139,7 +146,8 @@ impl OversizedMessageReader {
                 self.remaining_columns = Some(u16::from_be_bytes([count_high, count_low]));
                 *rest = values;
             }
-            // `M` is a logical message. Waiting for its longest possible header is safe, because an oversized message is longer still.
+            // `M` is a logical message. Waiting for its longest possible header is safe, because an
+            // oversized message is longer still.
             [b'M', ..] if message.len() < MAX_LOGICAL_HEADER_BYTES => return Ok(false),
             [b'M', ..] => {
                 if let Some(shortened) = shorten_logical_message(message) {
@@ -156,7 +164,8 @@ impl OversizedMessageReader {
         Ok(true)
     }
 
-    /// Consumes one value, or starts to skip it if it is too large. Returns `false` if more bytes must arrive first.
+    /// Consumes one value, or starts to skip it if it is too large. Returns `false` if more bytes
+    /// must arrive first.
     fn read_column(&mut self, rest: &mut &[u8], remaining_columns: u16) -> Result<bool, Malformed> {
         let Some((&kind, tail)) = rest.split_first() else { return Ok(false) };
         *rest = match kind {
@@ -195,7 +204,8 @@ impl OversizedMessageReader {
 
 /// Returns a logical message without its content. Its type byte becomes `OMITTED_MESSAGE_TAG`.
 ///
-/// Returns `None` if the prefix is longer than any that can be configured, because such a message cannot be an event.
+/// Returns `None` if the prefix is longer than any that can be configured, because such a message
+/// cannot be an event.
 fn shorten_logical_message(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
     let prefix_area = message.get(PREFIX_OFFSET..MAX_LOGICAL_HEADER_BYTES - LENGTH_BYTES)?;
     let prefix_bytes_with_nul = prefix_area.iter().position(|byte| *byte == 0)? + 1;

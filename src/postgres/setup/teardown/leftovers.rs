@@ -1,10 +1,13 @@
-//! Names what `drop` leaves on the application's tables: indexes, daily partitions and the privileges of the relay's role.
+//! Names what `drop` leaves on the application's tables: indexes, daily partitions and the
+//! privileges of the relay's role.
 //!
-//! `init` does not record what it has built or granted, and the application may have come to rely on it. So `drop`
-//! only prints the statements that remove these things. It does drop an index whose comment says that a trial built it.
+//! `init` does not record what it has built or granted, and the application may have come to rely
+//! on it. So `drop` only prints the statements that remove these things. It does drop an index
+//! whose comment says that a trial built it.
 //!
-//! `DropStep::Keep` holds an object's description and the reason to keep it. `DropStep::DropLocking` holds a description and
-//! a statement that locks one of the application's tables.
+//! `DropStep::Keep` holds an object's description and the reason to keep it.
+//! `DropStep::DropLocking` holds a description and a statement that locks one of the application's
+//! tables.
 
 use serde::Deserialize;
 
@@ -17,12 +20,14 @@ use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
-/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. An index must pass two tests:
+/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. An
+/// index must pass two tests:
 ///
-/// 1. It is for one of the columns. A partial index must have the column in its predicate, whose parse tree (`indpred`) refers to
-///    column number N as `:varattno N`. Any other index must start with the column.
-/// 2. It has PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the index has an expression, or if its name
-///    is over 60 bytes and so may be truncated.
+/// 1. It is for one of the columns. A partial index must have the column in its predicate, whose
+///    parse tree (`indpred`) refers to column number N as `:varattno N`. Any other index must start
+///    with the column.
+/// 2. It has PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the
+///    index has an expression, or if its name is over 60 bytes and so may be truncated.
 const INIT_INDEXES_SQL: &str = "\
 SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
@@ -61,8 +66,8 @@ struct FoundIndex {
 }
 
 impl LeftoverSearch<'_> {
-    /// Returns a step for each leftover. A failed search becomes a step too, because it must not keep an operator from
-    /// dropping a slot.
+    /// Returns a step for each leftover. A failed search becomes a step too, because it must not
+    /// keep an operator from dropping a slot.
     pub(super) async fn steps(&self) -> Vec<DropStep> {
         self.try_steps().await.unwrap_or_else(|failure| {
             let what = "any indexes and privileges from `init`".to_owned();
@@ -84,7 +89,8 @@ impl LeftoverSearch<'_> {
 
         let mut steps = Vec::new();
         for table in &tables {
-            // A table that another relay still reads needs its indexes and partitions, so they are not leftovers.
+            // A table that another relay still reads needs its indexes and partitions, so they are
+            // not leftovers.
             if !remaining.iter().any(|stored| stored.table_oids().contains(&table.oid)) {
                 steps.extend(self.index_steps(table, &dropped).await?);
                 steps.extend(self.daily_partitions_step(table).await?);
@@ -104,14 +110,16 @@ impl LeftoverSearch<'_> {
         self.targets.iter().any(|it| it.name.as_ref() == Some(&stored.row.slot))
     }
 
-    /// Returns a step for each index that `init` may have built on a status, transaction ID or order column of `table`.
-    /// `dropped` is the stored state of the relays that are being dropped.
+    /// Returns a step for each index that `init` may have built on a status, transaction ID or
+    /// order column of `table`. `dropped` is the stored state of the relays that are being
+    /// dropped.
     async fn index_steps(
         &self,
         table: &Table,
         dropped: &[&StoredState],
     ) -> Result<Vec<DropStep>, Failure> {
-        // The status column in a relay's stored state (`mark`) may differ from the configured one, so both are considered.
+        // The status column in a relay's stored state (`mark`) may differ from the configured one,
+        // so both are considered.
         let stored_status_columns =
             dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
         let status_columns = stored_status_columns.chain(StatusColumn::of(table).ok().flatten());
@@ -146,7 +154,8 @@ impl LeftoverSearch<'_> {
         Ok(found.into_iter().map(step).collect())
     }
 
-    /// Returns a note that nothing maintains the table's daily partitions any more, if it has such partitions.
+    /// Returns a note that nothing maintains the table's daily partitions any more, if it has such
+    /// partitions.
     async fn daily_partitions_step(&self, table: &Table) -> Result<Option<DropStep>, Failure> {
         if !table.is_partitioned || !live::partitioning(self.session, &table.name).await?.is_daily {
             return Ok(None);
@@ -159,8 +168,9 @@ impl LeftoverSearch<'_> {
     }
 }
 
-/// Returns the step that explains how to revoke the role's privileges, if it has any. The stored state does not record a
-/// relay's role, so only the operator knows whether a `remaining` relay shares it.
+/// Returns the step that explains how to revoke the role's privileges, if it has any. The stored
+/// state does not record a relay's role, so only the operator knows whether a `remaining` relay
+/// shares it.
 fn privileges_step(
     role: &str,
     privileges: &Privileges,

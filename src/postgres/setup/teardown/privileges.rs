@@ -1,4 +1,5 @@
-//! Reads which of a role's privileges exist for the sake of a relay, and builds the statements that revoke them.
+//! Reads which of a role's privileges exist for the sake of a relay, and builds the statements that
+//! revoke them.
 //!
 //! `pgoutbox drop` prints these statements for the operator, and never runs them.
 
@@ -14,17 +15,19 @@ const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
 pub(super) struct Privileges {
     /// The statements that revoke the privileges, each without its semicolon.
     pub(super) revocations: Vec<String>,
-    /// Whether the role owns an outbox table or inserts into it, so that revoking could fail the application's writes.
+    /// Whether the role owns an outbox table or inserts into it, so that revoking could fail the
+    /// application's writes.
     pub(super) is_application_role: bool,
-    /// Describes one object unrelated to the relay that the role owns or has privileges on, so that `DROP ROLE` would fail.
+    /// Describes one object unrelated to the relay that the role owns or has privileges on, so
+    /// that `DROP ROLE` would fail.
     pub(super) other_use: Option<String>,
 }
 
 impl Privileges {
     /// Reads the privileges of `role`.
     ///
-    /// `tables` are the OIDs of the outbox tables and their partitions. If `drops_schema`, the objects in the schema
-    /// `pgoutbox` are ignored, because they are about to be dropped.
+    /// `tables` are the OIDs of the outbox tables and their partitions. If `drops_schema`, the
+    /// objects in the schema `pgoutbox` are ignored, because they are about to be dropped.
     pub(super) async fn read(
         session: &SqlSession,
         role: &str,

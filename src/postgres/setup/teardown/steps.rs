@@ -1,13 +1,15 @@
 //! Plans and executes the steps of `pgoutbox drop`.
 //!
-//! Each [`DropStep`] describes an object, and has either the SQL that removes it or the reason why it is kept. An object
-//! that another relay or client may need is always kept.
+//! Each [`DropStep`] describes an object, and has either the SQL that removes it or the reason why
+//! it is kept. An object that another relay or client may need is always kept.
 //!
-//! A `DropLocking` step locks one of the application's tables. A *wakeup trigger* notifies a polling relay of new rows.
+//! A `DropLocking` step locks one of the application's tables. A *wakeup trigger* notifies a
+//! polling relay of new rows.
 //!
-//! The `name` of a [`RelayToDrop`] is that of its slot and stored state, and `None` for a temporary slot.
-//! Its `source` has its configuration, if that is known, and its `relays` are the stored states of all relays in the database.
-//! The imported module `schema` provides the SQL for the receipt tables.
+//! The `name` of a [`RelayToDrop`] is that of its slot and stored state, and `None` for a temporary
+//! slot. Its `source` has its configuration, if that is known, and its `relays` are the stored
+//! states of all relays in the database. The imported module `schema` provides the SQL for the
+//! receipt tables.
 
 use std::time::Duration;
 
@@ -36,7 +38,8 @@ SELECT coalesce(obj_description(oid, 'pg_publication'), '')
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
-/// Describes one object in the schema `pgoutbox` other than the relay's tables (`$1`), sequence and functions.
+/// Describes one object in the schema `pgoutbox` other than the relay's tables (`$1`), sequence and
+/// functions.
 const UNRELATED_OBJECT_SQL: &str = "\
 SELECT pg_describe_object(classid, objid, objsubid)
 FROM pg_depend
@@ -67,8 +70,9 @@ impl DropStep {
     }
 }
 
-/// Drops each trigger and index in its own transaction, and then everything else in one. If `session` lacks the
-/// REPLICATION privilege, the caller passes a `slot_session`, which drops the slots separately.
+/// Drops each trigger and index in its own transaction, and then everything else in one. If
+/// `session` lacks the REPLICATION privilege, the caller passes a `slot_session`, which drops the
+/// slots separately.
 pub async fn execute(
     session: &SqlSession,
     slot_session: Option<&SqlSession>,
@@ -91,8 +95,9 @@ pub async fn execute(
         }
     }
 
-    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`. The other statements keep the SQL
-    // session's timeouts (`Limits::INHERITED`). `followed_by` extends the client's own deadline, so that it allows for both.
+    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`.
+    // The other statements keep the SQL session's timeouts (`Limits::INHERITED`). `followed_by`
+    // extends the client's own deadline, so that it allows for both.
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -104,11 +109,13 @@ pub async fn execute(
     let Some(slot_session) = slot_session else {
         return run_transaction(session, limits, &(objects_sql + &slots_sql)).await;
     };
-    // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be dropped. The statements of one query
-    // run in an implicit transaction. The trailing `BEGIN` makes that transaction explicit, and `ROLLBACK` then undoes all of it.
+    // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be
+    // dropped. The statements of one query run in an implicit transaction. The trailing `BEGIN`
+    // makes that transaction explicit, and `ROLLBACK` then undoes all of it.
     run_transaction(session, limits, &format!("{objects_sql}BEGIN; ROLLBACK")).await?;
     run_transaction(slot_session, Limits::INHERITED, &slots_sql).await?;
-    // The stored state is removed last, because it is the only evidence that the slot belongs to the relay.
+    // The stored state is removed last, because it is the only evidence that the slot belongs to
+    // the relay.
     run_transaction(session, limits, &objects_sql).await
 }
 
@@ -123,8 +130,9 @@ async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Res
 
 /// Returns the steps that remove `targets`, in the order of execution.
 ///
-/// `set` is the name of the relay or set whose wakeup triggers are dropped too. With `None`, the triggers remain. The last steps list
-/// what is kept, which includes the privileges of the relay's `role`, if that is known.
+/// `set` is the name of the relay or set whose wakeup triggers are dropped too. With `None`, the
+/// triggers remain. The last steps list what is kept, which includes the privileges of the relay's
+/// `role`, if that is known.
 pub async fn plan_steps(
     session: &SqlSession,
     set: Option<&str>,
@@ -145,10 +153,12 @@ pub async fn plan_steps(
             target.add_row_deletion_steps(session, &target_names, &mut steps).await?;
     }
 
-    // Find out whether the receipt tables exist. `ReceiptAccess::read` takes a role, for which `None` means the connected one.
+    // Find out whether the receipt tables exist. `ReceiptAccess::read` takes a role, for which
+    // `None` means the connected one.
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
-    // All targets share their receipts and the schema, so the first target plans those steps for all of them.
+    // All targets share their receipts and the schema, so the first target plans those steps for
+    // all of them.
     if has_receipts && let Some(first) = targets.first() {
         steps.extend(first.receipts_step(session, &target_names).await?);
     }
@@ -188,8 +198,8 @@ async fn trigger_steps(
 }
 
 impl RelayToDrop {
-    /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if its comment shows that
-    /// pgoutbox created it, and no other client may be reading it.
+    /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if
+    /// its comment shows that pgoutbox created it, and no other client may be reading it.
     pub async fn publication_step(
         &self,
         session: &SqlSession,
@@ -203,7 +213,8 @@ impl RelayToDrop {
         };
 
         let what = format!("publication {name}");
-        // A shard's publication is filtered to that shard's rows, so no other client is expected to read it.
+        // A shard's publication is filtered to that shard's rows, so no other client is expected to
+        // read it.
         let belongs_to_shard = source.sharding.has_multiple_shards() || self.is_shard();
         let reader = if belongs_to_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
@@ -223,8 +234,8 @@ impl RelayToDrop {
         }))
     }
 
-    /// Returns the name of another slot or relay that may read the publication. A relay's stored state says which
-    /// publication it reads, whereas another client's slot may read any.
+    /// Returns the name of another slot or relay that may read the publication. A relay's stored
+    /// state says which publication it reads, whereas another client's slot may read any.
     async fn other_reader(
         &self,
         session: &SqlSession,
@@ -252,8 +263,8 @@ impl RelayToDrop {
         Ok(None)
     }
 
-    /// Adds the steps that delete the relay's stored state and parked events. Returns how many rows of the state tables
-    /// belong to relays other than `target_names`.
+    /// Adds the steps that delete the relay's stored state and parked events. Returns how many rows
+    /// of the state tables belong to relays other than `target_names`.
     async fn add_row_deletion_steps(
         &self,
         session: &SqlSession,
@@ -278,14 +289,15 @@ impl RelayToDrop {
         Ok(rows_of_other_relays)
     }
 
-    /// Returns the step that deletes the relay's receipts, if it has any. Shards share their receipts, so those are kept
-    /// unless every shard is among `target_names`.
+    /// Returns the step that deletes the relay's receipts, if it has any. Shards share their
+    /// receipts, so those are kept unless every shard is among `target_names`.
     async fn receipts_step(
         &self,
         session: &SqlSession,
         target_names: &[&str],
     ) -> Result<Option<DropStep>, Failure> {
-        // Receipts are stored under the name of the set, or under the relay's own name if it belongs to no set.
+        // Receipts are stored under the name of the set, or under the relay's own name if it
+        // belongs to no set.
         let Some(relay) = self.membership().map(|it| &it.set).or(self.name.as_ref()) else {
             return Ok(None);
         };
@@ -297,7 +309,8 @@ impl RelayToDrop {
             .then(|| DropStep::Drop(format!("receipts of {relay}"), schema::removal_sql(relay))))
     }
 
-    /// Returns the step that drops the schema `pgoutbox` with its tables and functions, or keeps it if it has other objects.
+    /// Returns the step that drops the schema `pgoutbox` with its tables and functions, or keeps it
+    /// if it has other objects.
     async fn schema_step(
         &self,
         session: &SqlSession,
@@ -332,7 +345,8 @@ impl RelayToDrop {
         })
     }
 
-    /// Returns the steps that disconnect the slot's client and drop the slot, or the step that keeps the slot.
+    /// Returns the steps that disconnect the slot's client and drop the slot, or the step that
+    /// keeps the slot.
     fn slot_steps(&self) -> Vec<DropStep> {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
         let what = format!("slot {name}");
@@ -350,7 +364,8 @@ impl RelayToDrop {
 
         let mut steps = Vec::new();
         if let Some(holder) = &slot.holder {
-            // This waits up to 5 s for the backend to exit. The next statement drops the slot before a client can reconnect.
+            // This waits up to 5 s for the backend to exit. The next statement drops the slot
+            // before a client can reconnect.
             let terminate = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
             steps.push(DropStep::TerminateConnection(
                 format!("the connection of {holder} to slot {name}"),

@@ -1,6 +1,8 @@
-//! Looks up the relay that `pgoutbox drop` is to remove, and decides whether its slot may be dropped.
+//! Looks up the relay that `pgoutbox drop` is to remove, and decides whether its slot may be
+//! dropped.
 //!
-//! A slot is dropped only if the relay created it, or if the operator named it and it belongs to a relay.
+//! A slot is dropped only if the relay created it, or if the operator named it and it belongs to a
+//! relay.
 
 use crate::config::{Origin, PostgresConfig, Shard, TableConfig};
 use crate::postgres::client::SqlSession;
@@ -16,10 +18,12 @@ const CURRENT_DATABASE_SQL: &str = "SELECT current_database()::text";
 /// A relay or shard that is to be dropped, as the database describes it.
 #[derive(Debug)]
 pub struct RelayToDrop {
-    /// The relay's source configuration. For a relay other than the configured one, its tables and publication come
-    /// from the stored state, and this is `None` if the state does not have them.
+    /// The relay's source configuration. For a relay other than the configured one, its tables and
+    /// publication come from the stored state, and this is `None` if the state does not have
+    /// them.
     pub source: Option<PostgresConfig>,
-    /// The name of the slot, which also identifies the stored state. `None` for a relay with a temporary slot.
+    /// The name of the slot, which also identifies the stored state. `None` for a relay with a
+    /// temporary slot.
     pub name: Option<String>,
     /// The slot of that name, if it exists.
     pub slot: Option<SlotInfo>,
@@ -35,7 +39,8 @@ pub struct RelayToDrop {
 }
 
 impl RelayToDrop {
-    /// Looks up the relay with the slot `requested_slot`, or the configured relay if that is `None`.
+    /// Looks up the relay with the slot `requested_slot`, or the configured relay if that is
+    /// `None`.
     pub async fn find(
         session: &SqlSession,
         configured: &PostgresConfig,
@@ -78,7 +83,8 @@ impl RelayToDrop {
             session.query_one("reading the database name", CURRENT_DATABASE_SQL, &[]).await?.get(0);
         let is_local_pgoutput =
             slot.plugin.as_deref() == Some(PLUGIN) && slot.database.as_ref() == Some(&database);
-        // Naming a slot normally authorizes dropping it, but a typo must not drop a standby's or another client's slot.
+        // Naming a slot normally authorizes dropping it, but a typo must not drop a standby's or
+        // another client's slot.
         if requested_slot.is_some() && !target.has_stored_state && !is_configured {
             let failure = Failure::definite(format!(
                 "slot `{name}` does not belong to a relay: it has no relay state in this database"
@@ -107,8 +113,9 @@ impl RelayToDrop {
         self.drops_slot = self.drops_slot && self.has_created_slot();
     }
 
-    /// Whether the relay created its slot. The stored state has no `created_at` if the relay took over a slot that another client had
-    /// created. `may_own_slot` is false for a polling relay, whose name may merely coincide with that of another client's slot.
+    /// Whether the relay created its slot. The stored state has no `created_at` if the relay took
+    /// over a slot that another client had created. `may_own_slot` is false for a polling
+    /// relay, whose name may merely coincide with that of another client's slot.
     fn has_created_slot(&self) -> bool {
         let stored = self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref());
         stored.is_some_and(|stored| stored.row.created_at.is_some() && stored.may_own_slot())
@@ -126,8 +133,8 @@ impl RelayToDrop {
     }
 }
 
-/// Reconstructs another relay's source configuration from its stored state. Returns `None` if the state is missing, is
-/// untrusted because it was restored from a dump, or names no publication.
+/// Reconstructs another relay's source configuration from its stored state. Returns `None` if the
+/// state is missing, is untrusted because it was restored from a dump, or names no publication.
 async fn source_from_stored_state(
     session: &SqlSession,
     configured: &PostgresConfig,
@@ -146,7 +153,8 @@ async fn source_from_stored_state(
         tables: table_names.into_iter().map(to_config).collect(),
         patterns: Vec::new(),
         messages: Vec::new(),
-        // The remaining settings, such as the URL, are those of the configured relay without its sharding.
+        // The remaining settings, such as the URL, are those of the configured relay without its
+        // sharding.
         ..configured.for_shard(Shard::UNSHARDED)
     }))
 }

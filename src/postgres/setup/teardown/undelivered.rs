@@ -1,10 +1,11 @@
-//! Finds the reasons for which `pgoutbox drop` refuses to remove a relay without `--force`: the relay is still running, or
-//! has undelivered events.
+//! Finds the reasons for which `pgoutbox drop` refuses to remove a relay without `--force`: the
+//! relay is still running, or has undelivered events.
 //!
-//! Every fix here ends in a colon, after which the caller appends the command that forces the removal.
+//! Every fix here ends in a colon, after which the caller appends the command that forces the
+//! removal.
 //!
-//! The `name` of a [`RelayToDrop`] is that of its slot, and `None` if the slot is temporary. Its `source`
-//! is `None` if neither the configuration nor the stored state says what it reads.
+//! The `name` of a [`RelayToDrop`] is that of its slot, and `None` if the slot is temporary. Its
+//! `source` is `None` if neither the configuration nor the stored state says what it reads.
 
 use std::sync::Arc;
 
@@ -25,8 +26,8 @@ const UNKNOWN_SOURCES_PROBLEM: &str =
 const RUN_RELAY_FIX: &str = "run the relay until all events are delivered, or discard them:";
 
 impl RelayToDrop {
-    /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to peek into the slot, which
-    /// requires the REPLICATION privilege.
+    /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to
+    /// peek into the slot, which requires the REPLICATION privilege.
     pub async fn refusal(
         &self,
         session: &SqlSession,
@@ -42,7 +43,8 @@ impl RelayToDrop {
         }))
     }
 
-    /// Returns a reason not to drop the relay if a process still reads its slot or polls its tables.
+    /// Returns a reason not to drop the relay if a process still reads its slot or polls its
+    /// tables.
     pub async fn refusal_while_running(
         &self,
         session: &SqlSession,
@@ -80,7 +82,8 @@ impl RelayToDrop {
         }
     }
 
-    /// Returns `(problem, fix)` if the relay `name` may have undelivered events: parked, in the slot, or in its tables.
+    /// Returns `(problem, fix)` if the relay `name` may have undelivered events: parked, in the
+    /// slot, or in its tables.
     async fn find_undelivered(
         &self,
         session: &SqlSession,
@@ -108,7 +111,8 @@ impl RelayToDrop {
                 .then(|| (UNKNOWN_SOURCES_PROBLEM.to_owned(), RUN_RELAY_FIX.to_owned())));
         };
 
-        // The view has the state as it is stored (`stored`), and that state adjusted to the current configuration and tables (`state`).
+        // The view has the state as it is stored (`stored`), and that state adjusted to the current
+        // configuration and tables (`state`).
         let view = RelayView::read(session, source).await?;
         let has_slot =
             self.slot.as_ref().is_some_and(|slot| slot.is_local_pgoutput() && !slot.is_lost())
@@ -123,13 +127,15 @@ impl RelayToDrop {
         }
 
         let Some(RelayView { stored, state, catalog, .. }) = &view else { return Ok(None) };
-        // After a backfill, the slot may stream the backfilled rows again, which is called the *overlap*. If the slot is dropped partway
-        // through, a key's last delivered event can be an old one, and only repeating the backfill would correct that. `end_overlap` pins
+        // After a backfill, the slot may stream the backfilled rows again, which is called the
+        // *overlap*. If the slot is dropped partway through, a key's last delivered event
+        // can be an old one, and only repeating the backfill would correct that. `end_overlap` pins
         // the affected tables in this copy of the state, so that their rows count as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
-        // If the relay streams from a usable slot, that slot has all undelivered events of the tables that are not pinned, and was dealt
-        // with above. Only the rows of pinned tables then remain to be counted.
+        // If the relay streams from a usable slot, that slot has all undelivered events of the
+        // tables that are not pinned, and was dealt with above. Only the rows of pinned
+        // tables then remain to be counted.
         let is_streamed = has_slot && state.checkpoint.source == Source::Slot;
         let oids = state
             .table_oids()
@@ -143,7 +149,8 @@ impl RelayToDrop {
 
         let lacks_publication = source.mode == SourceMode::Wal
             && !publication::exists(session, &source.publication).await?;
-        // A relay that reads its tables delivers these rows automatically, unless its state was restored from a dump.
+        // A relay that reads its tables delivers these rows automatically, unless its state was
+        // restored from a dump.
         let fix = match stored.is_trusted && state.checkpoint.source == Source::Tables {
             _ if lacks_publication => format!(
                 "recreate the publication with `{INIT} --url ADMIN`, request a backfill with `{RECOVER}`, and {RUN_RELAY_FIX}"
@@ -155,8 +162,8 @@ impl RelayToDrop {
     }
 }
 
-/// Describes the events that are still in the slot, or returns `None` if there are none. A logical message counts if its
-/// prefix is in the configuration or in the stored state, which `view` holds.
+/// Describes the events that are still in the slot, or returns `None` if there are none. A logical
+/// message counts if its prefix is in the configuration or in the stored state, which `view` holds.
 async fn describe_events_in_slot(
     session: &SqlSession,
     source: &PostgresConfig,

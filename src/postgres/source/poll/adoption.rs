@@ -1,8 +1,10 @@
-//! Marks the rows that must not be sent when the poller *adopts* a status column, that is, starts to poll a table by it.
+//! Marks the rows that must not be sent when the poller *adopts* a status column, that is, starts
+//! to poll a table by it.
 //!
-//! From then on, the poller sends every unmarked row. The rows that are already processed, and those that an operator
-//! has excluded, must therefore be marked first. A processed row that another transaction has locked cannot be marked,
-//! so the stored state lists it until a later attempt succeeds.
+//! From then on, the poller sends every unmarked row. The rows that are already processed, and
+//! those that an operator has excluded, must therefore be marked first. A processed row that
+//! another transaction has locked cannot be marked, so the stored state lists it until a later
+//! attempt succeeds.
 
 use super::marks::mark_where;
 use super::poller::Poller;
@@ -13,11 +15,13 @@ use crate::postgres::table::{StatusColumn, Table};
 use crate::primitives::failure::Failure;
 
 const MAX_ROWS_PER_UPDATE: u64 = 10_000;
-/// How many locked rows the stored state may list. With more, the adoption fails and the table is retried later.
+/// How many locked rows the stored state may list. With more, the adoption fails and the table is
+/// retried later.
 const MAX_LOCKED_ROWS: usize = 1000;
 
 impl Poller {
-    /// Marks the table's processed rows, and then records that `status_column` defines which rows are processed.
+    /// Marks the table's processed rows, and then records that `status_column` defines which rows
+    /// are processed.
     pub(super) async fn adopt_status_column(
         &mut self,
         session: &SqlSession,
@@ -27,7 +31,8 @@ impl Poller {
         let state = &self.feed.ledger.state;
         let holder = &self.feed.ledger.owner.holder;
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
-        // Two relays must not use the same status column for the same rows. `filter` is the row filter that selects this relay's rows.
+        // Two relays must not use the same status column for the same rows. `filter` is the row
+        // filter that selects this relay's rows.
         if let Some(conflict) = relays::status_column_conflict(
             &StoredState::all(session).await?,
             &holder.slot,
@@ -35,14 +40,17 @@ impl Poller {
             filter,
             &status_column,
         ) {
-            // The code `CHANGED` makes the poller treat this as a failure of the table, rather than of the connection.
+            // The code `CHANGED` makes the poller treat this as a failure of the table, rather than
+            // of the connection.
             return Err(conflict.code(CHANGED));
         }
 
-        // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
+        // Use the state as it was last written, because the ledger's state also counts events that
+        // are not settled yet.
         //
-        // The last condition excludes *reset* rows. Such a row once had another status, such as `RETRY`, and was never sent,
-        // although the stored progress counts it as processed. Its status has since changed to the configured `unsent` value, which asks
+        // The last condition excludes *reset* rows. Such a row once had another status, such as
+        // `RETRY`, and was never sent, although the stored progress counts it as processed.
+        // Its status has since changed to the configured `unsent` value, which asks
         // for it to be sent, so it must stay unmarked for polling to find.
         let stored = self.feed.ledger.owner.state();
         let is_processed = format!(
@@ -57,8 +65,9 @@ impl Poller {
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
         let caught_up_xid = self.feed.ledger.owner.state().caught_up_xid(table);
         self.feed.ledger.record(move |state| {
-            // Setting `entry.mark` completes the adoption. From then on, the table no longer follows the progress that all tables share,
-            // so its entry gets a copy of the progress so far. `entry.unmarked` is the stored list of locked rows.
+            // Setting `entry.mark` completes the adoption. From then on, the table no longer
+            // follows the progress that all tables share, so its entry gets a copy of
+            // the progress so far. `entry.unmarked` is the stored list of locked rows.
             let progress = state.progress(oid);
             state.edit_entry(oid, |entry| {
                 entry.mark = Some(status_column.clone());
@@ -70,7 +79,8 @@ impl Poller {
         Ok(())
     }
 
-    /// Marks the rows that were locked during the adoption, and keeps only those in the stored list that are still locked.
+    /// Marks the rows that were locked during the adoption, and keeps only those in the stored list
+    /// that are still locked.
     pub(super) async fn mark_formerly_locked(
         &mut self,
         session: &SqlSession,
@@ -92,8 +102,8 @@ impl Poller {
         Ok(())
     }
 
-    /// Marks the rows that an operator has excluded from a backfill. Only the table's pin records the exclusion, so they
-    /// would be sent once the pin is removed.
+    /// Marks the rows that an operator has excluded from a backfill. Only the table's pin records
+    /// the exclusion, so they would be sent once the pin is removed.
     pub(super) async fn mark_excluded(
         &mut self,
         session: &SqlSession,
@@ -101,7 +111,8 @@ impl Poller {
         status_column: &StatusColumn,
     ) -> Result<(), Failure> {
         let state = self.feed.ledger.owner.state();
-        // A pin's `selections` are the conditions for the rows to send, which `selected_sql` combines. Without any, no row is excluded.
+        // A pin's `selections` are the conditions for the rows to send, which `selected_sql`
+        // combines. Without any, no row is excluded.
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
             return Ok(());
         }
@@ -116,8 +127,8 @@ impl Poller {
         self.mark_all(session, table, status_column, &excluded).await
     }
 
-    /// Marks every unlocked row that meets the SQL `condition`. It works in batches. Between them, it writes the ledger,
-    /// which renews the lease that keeps other instances from polling.
+    /// Marks every unlocked row that meets the SQL `condition`. It works in batches. Between them,
+    /// it writes the ledger, which renews the lease that keeps other instances from polling.
     async fn mark_all(
         &mut self,
         session: &SqlSession,
@@ -126,7 +137,8 @@ impl Poller {
         condition: &str,
     ) -> Result<(), Failure> {
         let holder = self.feed.ledger.owner.holder.clone();
-        // `mark_where` returns how many rows it has marked, so a full batch means that more may remain.
+        // `mark_where` returns how many rows it has marked, so a full batch means that more may
+        // remain.
         while mark_where(session, &holder, table, status_column, condition, MAX_ROWS_PER_UPDATE)
             .await?
             == MAX_ROWS_PER_UPDATE
@@ -137,8 +149,8 @@ impl Poller {
     }
 }
 
-/// Lists the rows that meet `condition` but are still unmarked. Each pair holds the text that identifies the row, and a
-/// hash of its event.
+/// Lists the rows that meet `condition` but are still unmarked. Each pair holds the text that
+/// identifies the row, and a hash of its event.
 async fn locked_rows(
     session: &SqlSession,
     table: &Table,

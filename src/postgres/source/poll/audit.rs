@@ -1,13 +1,17 @@
-//! Periodically searches for the rows that polling by transaction ID cannot find. This is unrelated to the receipt audit.
+//! Periodically searches for the rows that polling by transaction ID cannot find. This is unrelated
+//! to the receipt audit.
 //!
-//! The poller finds new rows by their `xid` column, so it misses a row whose `xid` is NULL or *foreign*: restored from a
-//! server whose transaction IDs were further ahead. For such a row, the system column `xmin` decides instead. The row counts as
-//! processed if its `xmin` precedes the table's *progress horizon*, a transaction ID in the stored state. Polling never advances that
-//! horizon, but a backfill does. What the search does with such a row depends on whether it is processed:
+//! The poller finds new rows by their `xid` column, so it misses a row whose `xid` is NULL or
+//! *foreign*: restored from a server whose transaction IDs were further ahead. For such a row, the
+//! system column `xmin` decides instead. The row counts as processed if its `xmin` precedes the
+//! table's *progress horizon*, a transaction ID in the stored state. Polling never advances that
+//! horizon, but a backfill does. What the search does with such a row depends on whether it is
+//! processed:
 //!
 //! - For an unprocessed row, it schedules a backfill.
-//! - A processed row would look new once an update gives it a new `xmin`. The search therefore extends the table's *baseline* to cover
-//!   it. The baseline is a stored bound on identity values and creation times, within which such rows stay processed.
+//! - A processed row would look new once an update gives it a new `xmin`. The search therefore
+//!   extends the table's *baseline* to cover it. The baseline is a stored bound on identity values
+//!   and creation times, within which such rows stay processed.
 
 use std::time::Duration;
 
@@ -25,12 +29,14 @@ use crate::primitives::failure::Failure;
 /// The time between two searches is this interval, plus [`EXTRA_MILLIS_PER_TABLE`] for each table.
 const BASE_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 const EXTRA_MILLIS_PER_TABLE: u64 = 20;
-/// The interval also grows by this multiple of the last search's duration, so that a slow search is repeated less often.
+/// The interval also grows by this multiple of the last search's duration, so that a slow search is
+/// repeated less often.
 const SEARCH_DURATION_FACTOR: u32 = 100;
 
 /// Decides when to search, and from when on baselines may be updated.
 pub(super) struct RowAuditSchedule {
-    /// The time of the next search. It is `None` while the server is idle, because no new row can appear then.
+    /// The time of the next search. It is `None` while the server is idle, because no new row can
+    /// appear then.
     due_at: Option<Instant>,
     /// The server's next transaction ID at the session's first search.
     first_xmax: Option<u64>,
@@ -47,7 +53,8 @@ impl RowAuditSchedule {
 }
 
 impl Poller {
-    /// Runs a search if one is due. `is_active` says whether rows may have changed since the previous poll.
+    /// Runs a search if one is due. `is_active` says whether rows may have changed since the
+    /// previous poll.
     pub(super) async fn search_unpollable_rows(
         &mut self,
         session: &SqlSession,
@@ -63,16 +70,19 @@ impl Poller {
             return Ok(());
         }
 
-        // This reads the server's current snapshot. Its `horizon` is the oldest running transaction.
+        // This reads the server's current snapshot. Its `horizon` is the oldest running
+        // transaction.
         let current = Progress::now(session).await?;
         let unprocessed_condition = |state: &State, table: &Table| {
             let (xid, _order_column) = table.xid_and_order_sql()?;
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
-            // Match the unprocessed rows whose `xid` is NULL or lies in the future. `past_horizon_sql` selects the rows whose `xmin` is
-            // not older than the oldest running transaction, and those are left to a later search. A backfill cannot advance the progress
-            // horizon beyond that transaction, so such a row would stay unprocessed and cause one backfill after another.
+            // Match the unprocessed rows whose `xid` is NULL or lies in the future.
+            // `past_horizon_sql` selects the rows whose `xmin` is not older than the
+            // oldest running transaction, and those are left to a later search. A backfill cannot
+            // advance the progress horizon beyond that transaction, so such a row would
+            // stay unprocessed and cause one backfill after another.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
@@ -84,9 +94,11 @@ impl Poller {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
 
-        // A baseline may be measured only after all transactions have ended that were open when the progress horizon was set. If a
-        // backfill set the horizon, it has already waited for them. If an earlier session set it, they all began before this session's
-        // first search, so they have ended once the oldest running transaction is newer than that search.
+        // A baseline may be measured only after all transactions have ended that were open when the
+        // progress horizon was set. If a backfill set the horizon, it has already waited
+        // for them. If an earlier session set it, they all began before this session's
+        // first search, so they have ended once the oldest running transaction is newer than that
+        // search.
         let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(current.snapshot.xmax);
         if current.horizon >= first_xmax {
             self.update_baselines(session, current.snapshot.xmax).await?;
@@ -97,7 +109,8 @@ impl Poller {
         Ok(())
     }
 
-    /// Measures and records each baseline that lacks some processed rows. `xmax` is the server's next transaction ID.
+    /// Measures and records each baseline that lacks some processed rows. `xmax` is the server's
+    /// next transaction ID.
     async fn update_baselines(&mut self, session: &SqlSession, xmax: u64) -> Result<(), Failure> {
         let outside_baseline = |state: &State, table: &Table| {
             Baseline::missing_rows_sql(table, &state.progress(table.oid), xmax)
@@ -114,8 +127,9 @@ impl Poller {
                 Err(failure) => return Err(failure),
             };
 
-            // Fail if the server has restarted or failed over since this session took over the state. It may then have reused
-            // transaction IDs, which invalidates the measurement.
+            // Fail if the server has restarted or failed over since this session took over the
+            // state. It may then have reused transaction IDs, which invalidates the
+            // measurement.
             self.feed.ledger.owner.holder.server_run.verify(session).await?;
             if baseline.is_some() && baseline != progress.baseline {
                 self.feed.ledger.record(move |state| {
@@ -126,8 +140,9 @@ impl Poller {
         Ok(())
     }
 
-    /// Returns the OIDs of the tables that are polled by transaction ID and have a row that meets their SQL `condition`.
-    /// A table is skipped if it awaits a backfill, or if `condition` returns `None` for it.
+    /// Returns the OIDs of the tables that are polled by transaction ID and have a row that meets
+    /// their SQL `condition`. A table is skipped if it awaits a backfill, or if `condition`
+    /// returns `None` for it.
     async fn tables_with_rows(
         &self,
         session: &SqlSession,

@@ -1,7 +1,7 @@
 //! Reads the pages of a backfill, which the poller interleaves with its polling rounds.
 //!
-//! A backfill sends a pinned table's unprocessed rows up to the target that a background survey has measured. Rows whose order column is NULL are
-//! *unordered*, and come first. The phases are:
+//! A backfill sends a pinned table's unprocessed rows up to the target that a background survey has
+//! measured. Rows whose order column is NULL are *unordered*, and come first. The phases are:
 //!
 //! | Phase | Rows | Sorted by |
 //! |---|---|---|
@@ -10,7 +10,8 @@
 //! | `Ordered` | The rows within the target's range | The order column |
 //!
 //! A *selection* limits a backfill to
-//! the rows that meet a condition. A table's *pin* is the record in the state that says why it is pinned, with its selections and last error.
+//! the rows that meet a condition. A table's *pin* is the record in the state that says why it is
+//! pinned, with its selections and last error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,14 +35,16 @@ use crate::primitives::failure::Failure;
 
 /// How many blocks one statement of the `Stable` phase reads.
 const BLOCKS_PER_STATEMENT: i128 = 512;
-/// The `Stable` phase packs a `ctid` into one sort key, with the offset in these low bits and the block above them.
+/// The `Stable` phase packs a `ctid` into one sort key, with the offset in these low bits and the
+/// block above them.
 const CTID_OFFSET_BITS: u32 = 16;
 const CTID_OFFSET_MASK: i128 = 0xffff;
 
 /// The state that the backfills of one session keep between their pages.
 pub(super) struct Backfills {
     surveys: Surveys,
-    /// Caches the `ctid`s of the next rows, so that a table without a suitable index is not scanned for every page.
+    /// Caches the `ctid`s of the next rows, so that a table without a suitable index is not
+    /// scanned for every page.
     locations: RowLocations,
     /// Until this time, backfill pages take precedence over the next round.
     time_slice_end: Instant,
@@ -64,12 +67,12 @@ impl Backfills {
 impl Poller {
     /// Reads and sends one page of a backfill. Returns `false` if no backfill is ready.
     pub(super) async fn advance_backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        // The source is `Tables` for a polling relay. It is `Slot` for a streaming relay, which has interrupted its stream for this
-        // backfill, and runs no rounds.
+        // The source is `Tables` for a polling relay. It is `Slot` for a streaming relay, which has
+        // interrupted its stream for this backfill, and runs no rounds.
         let is_polling = self.feed.ledger.state.checkpoint.source == Source::Tables;
         if is_polling {
-            // Backfills advance only between rounds. If one ended during a round, that round could go on to poll the table from a
-            // cursor that predates the backfill.
+            // Backfills advance only between rounds. If one ended during a round, that round could
+            // go on to poll the table from a cursor that predates the backfill.
             if self.round.is_some() {
                 return Ok(false);
             }
@@ -78,8 +81,9 @@ impl Poller {
 
         let state = &self.feed.ledger.state;
         let oid_in_progress = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
-        // A backfill is ready if its table can be read and its target has been measured. A polling relay does not backfill every pinned
-        // table: polling by a status column, for example, finds all unprocessed rows anyway.
+        // A backfill is ready if its table can be read and its target has been measured. A polling
+        // relay does not backfill every pinned table: polling by a status column, for
+        // example, finds all unprocessed rows anyway.
         let ready = self.pinned_tables().filter(|table| {
             !self.is_suspended(table) && (!is_polling || self.needs_backfill(table))
         });
@@ -95,7 +99,8 @@ impl Poller {
         let table = Arc::clone(table);
         let target = target.clone();
         let read = self.backfill_page(session, &table, target).await;
-        // After a failure, `handle_read_result` decides whether to retry the table, suspend it, or halt the relay.
+        // After a failure, `handle_read_result` decides whether to retry the table, suspend it, or
+        // halt the relay.
         self.handle_read_result(&table, read).map(|()| true)
     }
 
@@ -108,7 +113,8 @@ impl Poller {
         })
     }
 
-    /// Keeps a survey running for each backfill that lacks a target, and records the targets that have been measured.
+    /// Keeps a survey running for each backfill that lacks a target, and records the targets that
+    /// have been measured.
     fn sync_surveys(&mut self) {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned_tables().filter(|table| {
@@ -150,7 +156,8 @@ impl Poller {
             tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unpublished");
         }
 
-        // A column may have been renamed, and on an idle server nothing else would describe the table again.
+        // A column may have been renamed, and on an idle server nothing else would describe the
+        // table again.
         let known = self.feed.ledger.state.pin_of(table.oid).and_then(|pin| pin.error.as_ref());
         let message = failure.to_string();
         let is_new = known.is_none_or(|(known_message, _)| *known_message != message);
@@ -160,7 +167,8 @@ impl Poller {
         self.record_pin_error(table.oid, &failure);
     }
 
-    /// Reads and sends the table's next page, and records the new cursor or the end of the backfill.
+    /// Reads and sends the table's next page, and records the new cursor or the end of the
+    /// backfill.
     async fn backfill_page(
         &mut self,
         session: &SqlSession,
@@ -169,8 +177,8 @@ impl Poller {
     ) -> Result<(), Failure> {
         let oid = table.oid;
         let limits = self.prepare_page(session, table).await?;
-        // `prepare_page` sets `must_reopen` if some of the rows to read already have parked events. Those events must be removed
-        // first, which only the start of a new session does.
+        // `prepare_page` sets `must_reopen` if some of the rows to read already have parked events.
+        // Those events must be removed first, which only the start of a new session does.
         if self.must_reopen {
             return Ok(());
         }
@@ -202,7 +210,8 @@ impl Poller {
             info!(table = %table.name, "the backfill has read all rows");
             self.next_pause = MIN_POLL_PAUSE;
             self.backfills.locations = RowLocations::default();
-            // The next round also searches for rows that polling cannot find, such as those with a NULL transaction ID.
+            // The next round also searches for rows that polling cannot find, such as those with a
+            // NULL transaction ID.
             self.audit_schedule.search_in_next_round();
         }
 
@@ -221,8 +230,9 @@ impl Poller {
         Ok(())
     }
 
-    /// Returns a selection of the ordered rows if the backfill has just finished the unordered ones. The range must then be
-    /// measured again, because an update may have given an order value to an unordered row that was not read yet.
+    /// Returns a selection of the ordered rows if the backfill has just finished the unordered
+    /// ones. The range must then be measured again, because an update may have given an order
+    /// value to an unordered row that was not read yet.
     fn rows_to_survey_again(
         &self,
         table: &Table,
@@ -231,12 +241,14 @@ impl Poller {
     ) -> Option<Selection> {
         let pin = self.feed.ledger.state.pin_of(table.oid)?;
         let condition = BackfillPhase::Ordered.rows_sql(table, target);
-        // If the pin already has this selection, the backfill has been restarted before, and must not be restarted again.
+        // If the pin already has this selection, the backfill has been restarted before, and must
+        // not be restarted again.
         let is_due = target.has_unordered
             && table.order_column.is_some()
             && next?.phase == BackfillPhase::Ordered
             && pin.selections.iter().all(|it| it.condition != condition);
-        // `scope` applies the condition only to the rows within this target, so that it excludes no row that is written later.
+        // `scope` applies the condition only to the rows within this target, so that it excludes no
+        // row that is written later.
         is_due.then(|| Selection::new(table, condition, Some(target.progress.clone())))
     }
 }
@@ -256,8 +268,8 @@ struct Scan<'a> {
 type ScanResult = Result<(RowPage, Option<BackfillCursor>), Failure>;
 
 impl Scan<'_> {
-    /// Reads the first page. If all unordered rows fit into it, they are sorted by their creation time, which replaces the
-    /// phases `Stable` and `Recent`.
+    /// Reads the first page. If all unordered rows fit into it, they are sorted by their creation
+    /// time, which replaces the phases `Stable` and `Recent`.
     async fn first_page(&self, locations: &mut RowLocations) -> ScanResult {
         if !self.target.has_unordered {
             return self.page(self.start_of(BackfillPhase::Ordered), locations).await;
@@ -266,7 +278,8 @@ impl Scan<'_> {
             let sort_key =
                 format!("row_number() OVER (ORDER BY {created_at}, cmin::text::bigint, ctid)");
             let order = self.table.order_sql().unwrap_or("NULL".to_owned());
-            // Select the unordered rows only if they are fewer than a page, so that a large backlog is not sorted in vain.
+            // Select the unordered rows only if they are fewer than a page, so that a large backlog
+            // is not sorted in vain.
             let unordered_if_few = format!(
                 "{order} IS NULL AND (SELECT count(*) < {1} FROM (SELECT FROM {0} WHERE {order} IS NULL AND {2} LIMIT {1}) AS counted)",
                 self.table.name.sql(),
@@ -275,7 +288,8 @@ impl Scan<'_> {
             );
             let (page, continue_after) =
                 self.rows(sort_key, &unordered_if_few).page_by_scan(/* after */ None).await?;
-            // The page is empty if there were too many rows, and `continue_after` is set if some rows did not fit into it.
+            // The page is empty if there were too many rows, and `continue_after` is set if some
+            // rows did not fit into it.
             if !page.rows.is_empty() && continue_after.is_none() {
                 return Ok((page, Some(self.start_of(BackfillPhase::Ordered))));
             }
@@ -301,8 +315,8 @@ impl Scan<'_> {
             return Ok((RowPage::default(), None));
         };
         let order = BackfillPhase::Ordered.sort_key_sql(self.table, self.target);
-        // An explicit value or a cached sequence can put a later insert below the range. The slot or a polling round delivers
-        // such a row.
+        // An explicit value or a cached sequence can put a later insert below the range. The slot
+        // or a polling round delivers such a row.
         let rows = self.rows(order.clone(), &format!("{order} BETWEEN {first} AND {last}"));
         let (page, after) = rows.page_by_order_column(cursor.after, locations).await?;
         Ok((page, after.map(|_| BackfillCursor { after, ..cursor })))
@@ -325,8 +339,9 @@ impl Scan<'_> {
             condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end_block},0)'");
         }
 
-        // Along with the page, read two values that are separated by a space. The first is the table's size in blocks. The second is a
-        // checksum of the file nodes of the table and its partitions (`member_oids`), which changes if one of them is rewritten.
+        // Along with the page, read two values that are separated by a space. The first is the
+        // table's size in blocks. The second is a checksum of the file nodes of the table
+        // and its partitions (`member_oids`), which changes if one of them is rewritten.
         let extra = format!(
             "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
             block_count_sql(&self.table.name),
@@ -356,12 +371,15 @@ impl Scan<'_> {
         Ok((page, Some(next)))
     }
 
-    /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
+    /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression
+    /// `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
         let Self { session, server_run, state, table, target, limits } = *self;
-        // A polling relay leaves the rows that were committed after the target's snapshot to its next round, which finds them by `xid`.
-        // Every transaction that can have inserted a row within the target's range has an ID below `writers_before`. A higher `xid` must
-        // come from elsewhere, such as a restore from another server. The round would not find such a row, so it stays in the backfill.
+        // A polling relay leaves the rows that were committed after the target's snapshot to its
+        // next round, which finds them by `xid`. Every transaction that can have inserted a
+        // row within the target's range has an ID below `writers_before`. A higher `xid` must
+        // come from elsewhere, such as a restore from another server. The round would not find such
+        // a row, so it stays in the backfill.
         let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
@@ -389,8 +407,9 @@ impl Scan<'_> {
         }
     }
 
-    /// Returns a cursor before the first row of `phase`. Later pages fill in `after`, the last sort key read, `files`, the checksum that
-    /// reveals a rewrite of the table, and `rows`, the number of rows sent.
+    /// Returns a cursor before the first row of `phase`. Later pages fill in `after`, the last sort
+    /// key read, `files`, the checksum that reveals a rewrite of the table, and `rows`, the
+    /// number of rows sent.
     fn start_of(&self, phase: BackfillPhase) -> BackfillCursor {
         BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new(), rows: None }
     }

@@ -1,4 +1,5 @@
-//! Counts the rows of the polled tables that are still to be sent, which the monitor reports as the relay's backlog.
+//! Counts the rows of the polled tables that are still to be sent, which the monitor reports as the
+//! relay's backlog.
 //!
 //! An empty result is remembered, so that the tables of an idle database are not queried again.
 
@@ -17,8 +18,8 @@ use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
 const MAX_COUNTED_ROWS_PER_TABLE: u64 = 100_000;
-/// Probing many tables is costly, so an empty backlog is cached for one second per [`TABLES_PER_STATEMENT`] tables, but
-/// no longer than this.
+/// Probing many tables is costly, so an empty backlog is cached for one second per
+/// [`TABLES_PER_STATEMENT`] tables, but no longer than this.
 const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
 
 /// The rows that are not known to be settled.
@@ -26,7 +27,8 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
 pub struct Backlog {
     /// The number of rows. At most [`MAX_COUNTED_ROWS_PER_TABLE`] are counted in each table.
     pub rows: u64,
-    /// The age of the oldest row, or 0 if there is no row. It is `None` if a table's rows have no creation time.
+    /// The age of the oldest row, or 0 if there is no row. It is `None` if a table's rows have no
+    /// creation time.
     pub oldest_seconds: Option<f64>,
 }
 
@@ -52,8 +54,8 @@ impl Backlog {
 }
 
 impl BacklogCounter {
-    /// Whether the backlog still counts as empty: the result is cached, or nothing has been committed since except the renewal
-    /// of the relay's lease.
+    /// Whether the backlog still counts as empty: the result is cached, or nothing has been
+    /// committed since except the renewal of the relay's lease.
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
@@ -62,7 +64,8 @@ impl BacklogCounter {
         let Some((before, epoch)) = self.empty_at.take() else { return Ok(false) };
         // `Progress::now` queries the server's current snapshot.
         let now = Progress::now(session).await?.snapshot;
-        // `stored.writer_xid()` is the transaction that last wrote the relay's state, as a lease renewal does.
+        // `stored.writer_xid()` is the transaction that last wrote the relay's state, as a lease
+        // renewal does.
         let is_idle = epoch == stored.row.epoch
             && before.newly_visible_in(&now).all(|xid| Some(xid) == stored.writer_xid());
         let empty_snapshot = if is_idle { now } else { before };
@@ -70,8 +73,8 @@ impl BacklogCounter {
         Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
     }
 
-    /// Counts the backlog of the configured tables, and of the replaced ones that are still to be drained.
-    /// `state` selects the unsent rows, and `stored` only supplies the epoch.
+    /// Counts the backlog of the configured tables, and of the replaced ones that are still to be
+    /// drained. `state` selects the unsent rows, and `stored` only supplies the epoch.
     pub async fn count(
         &mut self,
         session: &SqlSession,
@@ -91,8 +94,9 @@ impl BacklogCounter {
             .map(|table| (&**table, state.pending_sql(table).to_string()))
             .collect();
         if tables.len() > 1 {
-            // Each table is paired with the SQL condition for its unsettled rows. Rule out the tables that have none, which takes fewer
-            // statements than counting each. A table that could not be read is missing from `has_rows`, and so is kept.
+            // Each table is paired with the SQL condition for its unsettled rows. Rule out the
+            // tables that have none, which takes fewer statements than counting each. A
+            // table that could not be read is missing from `has_rows`, and so is kept.
             let has_rows = probe_for_rows(session, &tables).await?;
             tables.retain(|(table, _)| has_rows.get(&table.oid) != Some(&false));
         }
@@ -107,8 +111,9 @@ impl BacklogCounter {
                     backlog.oldest_seconds =
                         backlog.oldest_seconds.zip(oldest_seconds).map(|(a, b)| a.max(b));
                 }
-                // An unreadable table does not fail the whole count if it is pinned, or was found by a pattern instead of being
-                // configured by name. The relay reports such a table separately, as having a gap.
+                // An unreadable table does not fail the whole count if it is pinned, or was found
+                // by a pattern instead of being configured by name. The relay
+                // reports such a table separately, as having a gap.
                 Err(failure)
                     if is_table_specific(&failure)
                         && (!table.is_named || state.pin_of(table.oid).is_some()) =>
@@ -139,7 +144,8 @@ async fn count_table(
         table.created_at_sql().unwrap_or("NULL".to_owned()), table.name.sql()
     );
     let error_context = format!("counting new rows of `{}`", table.name);
-    // `LOOKUP` makes the planner prefer an index. The two durations are the statement timeout and the lock timeout.
+    // `LOOKUP` makes the planner prefer an index. The two durations are the statement timeout and
+    // the lock timeout.
     let limits =
         Limits::LOOKUP.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
     let found: BacklogRow = session.fetch_one(&error_context, limits, &sql).await?;

@@ -1,6 +1,7 @@
 //! Sends the pages of rows that the poller has read to the relay, and records them in the ledger.
 //!
-//! The poller also does its waiting here, so that the ledger keeps storing settled progress and renewing the lease.
+//! The poller also does its waiting here, so that the ledger keeps storing settled progress and
+//! renewing the lease.
 
 use std::hash::BuildHasher as _;
 use std::pin::pin;
@@ -31,7 +32,8 @@ const LEDGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The poller's channels to and from the relay, with the ledger of the pages that it has sent.
 pub(super) struct Feed {
-    /// Remembers each page until its events are settled, and then records its rows as processed in the stored state.
+    /// Remembers each page until its events are settled, and then records its rows as processed in
+    /// the stored state.
     pub(super) ledger: Ledger,
     pub(super) window: Window,
     pub(super) router: Router,
@@ -70,8 +72,9 @@ impl Feed {
         }
     }
 
-    /// Waits for room and sends the rows to the relay. `stored_copies` omits the rows whose events are already stored as
-    /// parked, dead or skipped. A failed or canceled call sends and records nothing.
+    /// Waits for room and sends the rows to the relay. `stored_copies` omits the rows whose events
+    /// are already stored as parked, dead or skipped. A failed or canceled call sends and
+    /// records nothing.
     pub(super) async fn dispatch(
         &mut self,
         session: &SqlSession,
@@ -98,15 +101,16 @@ impl Feed {
             return std::future::pending().await;
         };
 
-        // With `synchronous_commit = off`, a row is visible before its commit is durable. Flush the server's WAL, so that a crash cannot
-        // undo a row whose event was delivered.
+        // With `synchronous_commit = off`, a row is visible before its commit is durable. Flush the
+        // server's WAL, so that a crash cannot undo a row whose event was delivered.
         self.ledger.owner.flush_wal(session).await?;
         let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();
             rows.retain(|row| stored_copies.should_send(&row.event, &ordering));
         }
-        // If a slot may stream these events again, their hashes let the next session suppress the duplicates.
+        // If a slot may stream these events again, their hashes let the next session suppress the
+        // duplicates.
         let digests = if self.ledger.wants_digests() {
             rows.iter().map(|row| digest(&row.event)).collect()
         } else {
@@ -130,13 +134,15 @@ impl Feed {
         }));
     }
 
-    /// Returns the place of the next page's first event. A place is a commit LSN and an ordinal within that commit. Rows that are read from
-    /// a table have no commit LSN, so one is made up:
+    /// Returns the place of the next page's first event. A place is a commit LSN and an ordinal
+    /// within that commit. Rows that are read from a table have no commit LSN, so one is made
+    /// up:
     ///
-    /// - If the relay has a slot, the backfilled events must sort before the slot's next commit. All pages therefore share one LSN, and
-    ///   only the ordinal grows.
-    /// - Otherwise each page adds 1 to the LSN. This count stays behind the real end of the WAL, because every page also causes a commit,
-    ///   which advances the WAL by more than one byte. The events of a slot that is created later therefore sort after the polled ones.
+    /// - If the relay has a slot, the backfilled events must sort before the slot's next commit.
+    ///   All pages therefore share one LSN, and only the ordinal grows.
+    /// - Otherwise each page adds 1 to the LSN. This count stays behind the real end of the WAL,
+    ///   because every page also causes a commit, which advances the WAL by more than one byte. The
+    ///   events of a slot that is created later therefore sort after the polled ones.
     fn next_place(&self) -> Place {
         match self.ledger.state.checkpoint.source {
             Source::Slot => self.ledger.position.next_row_place(),
@@ -144,8 +150,8 @@ impl Feed {
         }
     }
 
-    /// Collects what is needed to mark `rows` once they are settled, and takes their identities out of them.
-    /// Returns `None` if the table is not read by its status column.
+    /// Collects what is needed to mark `rows` once they are settled, and takes their identities out
+    /// of them. Returns `None` if the table is not read by its status column.
     fn rows_to_mark(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<RowsToMark> {
         let mark = self.ledger.state.polled_status_column(table)?.clone();
         let ordering = table.ordering();
@@ -155,8 +161,10 @@ impl Feed {
                 identity: row.identity.take()?,
                 ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
-                // Rows of a key are normally marked in order. If too many wait behind a locked row, the ledger later sets this flag on the
-                // older ones, which lets them be marked anyway. It uses the two hashes above to keep the newest rows waiting.
+                // Rows of a key are normally marked in order. If too many wait behind a locked row,
+                // the ledger later sets this flag on the older ones, which lets
+                // them be marked anyway. It uses the two hashes above to keep the newest rows
+                // waiting.
                 is_superseded: false,
             })
         };
@@ -168,7 +176,8 @@ impl Feed {
     }
 }
 
-/// Converts a page of rows into changes for the relay, numbered from the given place. Also returns their end position.
+/// Converts a page of rows into changes for the relay, numbered from the given place. Also returns
+/// their end position.
 pub fn changes_of_page(
     rows: Vec<PolledRow>,
     Place { commit_lsn, mut ordinal }: Place,
@@ -178,12 +187,14 @@ pub fn changes_of_page(
     let mut current_transaction = None;
     let now = Timestamp::now().as_micros();
     for row in rows {
-        // The commit time is unknown. The creation time stands in for it, so that a duplicate gets the same timestamp.
+        // The commit time is unknown. The creation time stands in for it, so that a duplicate gets
+        // the same timestamp.
         let commit_time_micros = row.event.created_at_micros().unwrap_or(now);
         let transaction = Transaction { xid: row.xid, commit_lsn, commit_time_micros };
         if current_transaction != Some(transaction) {
             current_transaction = Some(transaction);
-            // `Begin` sets the transaction of the following events, and the ordinal of the next one. The whole page has only one `Commit`.
+            // `Begin` sets the transaction of the following events, and the ordinal of the next
+            // one. The whole page has only one `Commit`.
             changes.push(Change::Begin(transaction, ordinal, ReadFrom::Table));
         }
         changes.push(Change::Event(row.event));

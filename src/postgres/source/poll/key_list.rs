@@ -1,8 +1,9 @@
-//! Holds the sort keys of the rows that the poller will read next from a table. One query lists the keys for many pages, so that
-//! the server need not scan or sort the table again for each page.
+//! Holds the sort keys of the rows that the poller will read next from a table. One query lists the
+//! keys for many pages, so that the server need not scan or sort the table again for each page.
 //!
-//! Each key has a *locator* of type `L`, which finds its row cheaply: a transaction ID or a `ctid`. A read resumes after the last
-//! key of its previous page, so rows with equal keys (*ties*) must share a page.
+//! Each key has a *locator* of type `L`, which finds its row cheaply: a transaction ID or a `ctid`.
+//! A read resumes after the last key of its previous page, so rows with equal keys (*ties*) must
+//! share a page.
 
 use std::collections::VecDeque;
 
@@ -42,7 +43,8 @@ impl<L: Copy> KeyList<L> {
         self.rows.drain(..count);
     }
 
-    /// The first `max_rows` rows and their ties. They stay in the list, because the page may fail or be cut short.
+    /// The first `max_rows` rows and their ties. They stay in the list, because the page may fail
+    /// or be cut short.
     pub(super) fn next_page(&self, max_rows: usize) -> ListedPage<L> {
         let last_row = self.rows.iter().take(max_rows).next_back();
         let count = last_row.map_or(0, |(key, _)| self.count_through(*key));
@@ -59,7 +61,8 @@ impl<L: Copy> KeyList<L> {
 mod tests {
     use super::*;
 
-    /// Returns a list of four rows, as if its query had asked for up to `limit` rows. The list is complete if `limit` exceeds four.
+    /// Returns a list of four rows, as if its query had asked for up to `limit` rows. The list is
+    /// complete if `limit` exceeds four.
     fn four_rows(limit: usize) -> KeyList<char> {
         KeyList::new(VecDeque::from([(1, 'a'), (2, 'b'), (2, 'c'), (5, 'd')]), limit)
     }

@@ -1,10 +1,12 @@
-//! Holds each change of the stored state back until the events that were sent before it are settled, and then writes it.
+//! Holds each change of the stored state back until the events that were sent before it are
+//! settled, and then writes it.
 //!
-//! The poller reads ahead of the broker's acknowledgements, and queues its pages and state changes here in order. The
-//! stored state therefore never counts an unsettled row as processed. Every write also renews the lease.
+//! The poller reads ahead of the broker's acknowledgements, and queues its pages and state changes
+//! here in order. The stored state therefore never counts an unsettled row as processed. Every
+//! write also renews the lease.
 //!
-//! The *overlap* is the events that were read from a table, and that a slot may stream again. The ledger collects their
-//! digests, so that the next streaming session can suppress the duplicates.
+//! The *overlap* is the events that were read from a table, and that a slot may stream again. The
+//! ledger collects their digests, so that the next streaming session can suppress the duplicates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,21 +33,25 @@ type Change = Box<dyn Fn(&mut State) + Send + Sync>;
 /// An entry in the ledger's queue.
 enum Step {
     Change(Change),
-    /// The progress of a poll that found no rows. It causes no write of its own, and is stored with the next one, such as a lease
-    /// renewal. Of several consecutive `Idle` steps, only the latest is kept.
+    /// The progress of a poll that found no rows. It causes no write of its own, and is stored with
+    /// the next one, such as a lease renewal. Of several consecutive `Idle` steps, only the
+    /// latest is kept.
     Idle(Change),
     /// A page that was sent to the relay.
     Page {
-        /// This is `None` if the table is not read by its status column, or once the rows are queued for marking.
+        /// This is `None` if the table is not read by its status column, or once the rows are
+        /// queued for marking.
         rows_to_mark: Option<RowsToMark>,
         digests: Vec<u64>,
     },
 }
 
 pub(super) struct Ledger {
-    /// The session's exclusive right to write the stored state. It also holds the state as it was last written.
+    /// The session's exclusive right to write the stored state. It also holds the state as it was
+    /// last written.
     pub(super) owner: StateOwner,
-    /// The state with all queued changes applied. It may be stored only once every dispatched event is settled.
+    /// The state with all queued changes applied. It may be stored only once every dispatched
+    /// event is settled.
     pub(super) state: State,
     /// The position at the end of the last dispatched page.
     pub(super) position: Position,
@@ -54,11 +60,13 @@ pub(super) struct Ledger {
     /// The unwritten steps. Each may be written once the relay has confirmed its position.
     steps: VecDeque<(Position, Step)>,
     confirmed: Position,
-    /// The digests of the settled overlap, oldest first. It is `None` if no slot will stream these events.
+    /// The digests of the settled overlap, oldest first. It is `None` if no slot will stream these
+    /// events.
     overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     written_at: Instant,
-    /// How often rows were left unmarked so that they are read again. The poller watches this count, because it would
-    /// otherwise not read the tables until another transaction commits.
+    /// How often rows were left unmarked so that they are read again. The poller watches this
+    /// count, because it would otherwise not read the tables until another transaction
+    /// commits.
     pub(super) reread_count: u64,
 }
 
@@ -84,13 +92,15 @@ impl Ledger {
         }
     }
 
-    /// Applies `change` to `state` now, and to the stored state once all events dispatched so far are settled.
+    /// Applies `change` to `state` now, and to the stored state once all events dispatched so far
+    /// are settled.
     pub(super) fn record(&mut self, change: impl Fn(&mut State) + Send + Sync + 'static) {
         change(&mut self.state);
         self.steps.push_back((self.position, Step::Change(Box::new(change))));
     }
 
-    /// Records a change like [`Self::record`], but as a [`Step::Idle`], which causes no write of its own.
+    /// Records a change like [`Self::record`], but as a [`Step::Idle`], which causes no write of
+    /// its own.
     pub(super) fn record_idle(&mut self, change: impl Fn(&mut State) + Send + Sync + 'static) {
         change(&mut self.state);
         if matches!(self.steps.back(), Some((_, Step::Idle(_)))) {
@@ -117,8 +127,8 @@ impl Ledger {
         });
     }
 
-    /// Lists the rows of the table `oid` that were read but are not marked yet, so that the next read can omit them. Each row is given by
-    /// its identity.
+    /// Lists the rows of the table `oid` that were read but are not marked yet, so that the next
+    /// read can omit them. Each row is given by its identity.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Page { rows_to_mark, .. } => rows_to_mark.as_ref(),
@@ -136,7 +146,8 @@ impl Ledger {
         self.state.pin_of(oid).is_none() && !awaits_marks
     }
 
-    /// Lets the rows that were read before their columns were renamed be marked under the new names, so that they are not sent again.
+    /// Lets the rows that were read before their columns were renamed be marked under the new
+    /// names, so that they are not sent again.
     pub(super) fn follow_renamed_columns(&mut self, catalog: &Catalog) {
         let unsettled = self.steps.iter_mut().filter_map(|(_, step)| match step {
             Step::Page { rows_to_mark, .. } => rows_to_mark.as_mut(),
@@ -162,7 +173,8 @@ impl Ledger {
         self.written_at.elapsed() >= LEASE_DURATION
     }
 
-    /// Returns when the next write is due. Without settled progress, the lease is renewed after a third of its duration.
+    /// Returns when the next write is due. Without settled progress, the lease is renewed after a
+    /// third of its duration.
     pub(super) fn next_write_at(&self) -> Instant {
         let has_progress = self.settled_steps().any(|step| !matches!(step, Step::Idle(_)));
         self.written_at + if has_progress { WRITE_INTERVAL } else { LEASE_DURATION / 3 }
@@ -172,7 +184,8 @@ impl Ledger {
         self.confirmed = confirmed;
     }
 
-    /// Writes the state if that is due, and otherwise only retries the status column updates that are due.
+    /// Writes the state if that is due, and otherwise only retries the status column updates that
+    /// are due.
     pub(super) async fn write_if_due(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if Instant::now() >= self.next_write_at() {
             self.write(session).await
@@ -183,7 +196,8 @@ impl Ledger {
 
     /// Writes everything that is settled. Safe to cancel.
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // `write_marks` normally ends with this call, but an earlier write may have been canceled before reaching it.
+        // `write_marks` normally ends with this call, but an earlier write may have been canceled
+        // before reaching it.
         self.leave_repeated_keys_unmarked();
         let now = Instant::now();
         let settled_count = self.settled_steps().count();
@@ -215,16 +229,19 @@ impl Ledger {
     }
 
     async fn write_marks(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // `holder` is this session's proof that it owns the relay, so that no row is marked once another instance has taken over.
+        // `holder` is this session's proof that it owns the relay, so that no row is marked once
+        // another instance has taken over.
         let written = self.mark_queue.write(session, &self.owner.holder).await;
         self.leave_repeated_keys_unmarked();
         written
     }
 
-    /// Leaves a key's later rows unmarked if one of its rows will be read again, so that the key still ends on its newest event.
+    /// Leaves a key's later rows unmarked if one of its rows will be read again, so that the key
+    /// still ends on its newest event.
     ///
-    /// If another client updates a row before it is marked, [`MarkQueue`] may have to leave it unmarked, so that the poller reads it
-    /// again. The row's key is then *repeated*: its later rows must be read again too. This method removes those rows from the queued
+    /// If another client updates a row before it is marked, [`MarkQueue`] may have to leave it
+    /// unmarked, so that the poller reads it again. The row's key is then *repeated*: its later
+    /// rows must be read again too. This method removes those rows from the queued
     /// pages, so that they are not marked.
     ///
     /// It must run before more rows are added to `mark_queue`, which would mark them.

@@ -1,10 +1,12 @@
-//! Reads the rows of a backfill or of a large poll in order, without scanning the table for every page.
+//! Reads the rows of a backfill or of a large poll in order, without scanning the table for every
+//! page.
 //!
-//! One scan finds the sort keys and locations (`ctid`) of many rows, and pages are then read by location. An update, a delete
-//! or a rewrite invalidates locations, so a page that differs from the list is read again by a scan.
+//! One scan finds the sort keys and locations (`ctid`) of many rows, and pages are then read by
+//! location. An update, a delete or a rewrite invalidates locations, so a page that differs from
+//! the list is read again by a scan.
 //!
-//! In this module, a *key* is a row's integer sort key, which a page returns as the row's `place`. Each read takes `after`,
-//! the last key of the previous page, or `None` for the first page.
+//! In this module, a *key* is a row's integer sort key, which a page returns as the row's `place`.
+//! Each read takes `after`, the last key of the previous page, or `None` for the first page.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,8 +20,9 @@ use crate::primitives::failure::Failure;
 /// How many rows one scan lists. This bounds the memory that their list takes.
 const MAX_LISTED_ROWS: usize = 500_000;
 
-/// Finds a valid, non-partial B-tree index of table `$1` that starts with column number `$2`. The `indoption` values 0 and
-/// 3 mean `ASC NULLS LAST` and its reverse, which alone give the default order.
+/// Finds a valid, non-partial B-tree index of table `$1` that starts with column number `$2`. The
+/// `indoption` values 0 and 3 mean `ASC NULLS LAST` and its reverse, which alone give the default
+/// order.
 const FIND_BTREE_INDEX_SQL: &str = "\
 SELECT FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam
 WHERE indrelid = $1 AND indkey[0] = $2 AND indoption[0] IN (0, 3) AND indisvalid AND indpred IS NULL
@@ -34,7 +37,8 @@ pub(super) struct SortedRows<'a> {
     pub(super) limits: PageLimits,
     pub(super) key: String,
     pub(super) condition: String,
-    /// The text by which a row is found again to be marked. It is `None` if the rows are not marked.
+    /// The text by which a row is found again to be marked. It is `None` if the rows are not
+    /// marked.
     pub(super) identity: Option<String>,
     /// An additional value that is evaluated once per page and returned with it, or `NULL`.
     pub(super) extra: String,
@@ -61,7 +65,8 @@ struct Location {
 pub(super) type SortedPage = (RowPage, Option<i128>);
 
 impl SortedRows<'_> {
-    /// Reads the next page if `key` is the table's identity or serial column. It uses that column's index if there is one.
+    /// Reads the next page if `key` is the table's identity or serial column. It uses that column's
+    /// index if there is one.
     pub(super) async fn page_by_order_column(
         &self,
         after: Option<i128>,
@@ -75,8 +80,8 @@ impl SortedRows<'_> {
             .await?
         {
             Some(_) => {
-                // Disable sorting to force the use of the index. With stale statistics, the planner would otherwise sort all remaining
-                // rows for every page.
+                // Disable sorting to force the use of the index. With stale statistics, the planner
+                // would otherwise sort all remaining rows for every page.
                 let mut query = self.page_query(&self.condition_after(after));
                 query.statement_limits = query.statement_limits.with(QuerySetting::NoSort);
                 self.scan(query).await
@@ -85,8 +90,9 @@ impl SortedRows<'_> {
         }
     }
 
-    /// Reads the next page if `key` is the row version (`xmin`). An update moves a row to the end of that order, beyond a
-    /// cached list, so only a fresh list can prove that a page is the last one.
+    /// Reads the next page if `key` is the row version (`xmin`). An update moves a row to the end
+    /// of that order, beyond a cached list, so only a fresh list can prove that a page is the
+    /// last one.
     pub(super) async fn page_by_version(
         &self,
         after: Option<i128>,
@@ -125,7 +131,8 @@ impl SortedRows<'_> {
             *locations = self.locate(after).await?;
         }
 
-        // Look at the next rows of the list, whose `locators` are their locations. `is_last` says that the query has no rows after them.
+        // Look at the next rows of the list, whose `locators` are their locations. `is_last` says
+        // that the query has no rows after them.
         let listed = locations.rows.next_page(self.limits.rows);
         let last_key = listed.keys.last().copied();
         let tids: Vec<_> = listed
@@ -147,8 +154,9 @@ impl SortedRows<'_> {
         if !has_keys(&page, &listed.keys) {
             let have_most_moved = page.selected_count <= tids.len() / 2;
             let (scanned, continue_after) = self.page_by_scan(after).await?;
-            // Discard the list if most of its locations are outdated. Also discard it if the scan misses a listed row too: an update may
-            // have given that row a later key, which the list lacks, so reading by the list would skip the row.
+            // Discard the list if most of its locations are outdated. Also discard it if the scan
+            // misses a listed row too: an update may have given that row a later key,
+            // which the list lacks, so reading by the list would skip the row.
             if have_most_moved || !has_keys(&scanned, &listed.keys) {
                 *locations = RowLocations::default();
             }
@@ -156,7 +164,8 @@ impl SortedRows<'_> {
         }
 
         let end_if_more_follow = if listed.is_last { None } else { last_key };
-        // If the byte limit has cut the page short, `cut_at` is the last key that fitted, and the next page starts after that key.
+        // If the byte limit has cut the page short, `cut_at` is the last key that fitted, and the
+        // next page starts after that key.
         let continue_after = page.cut_at().or(end_if_more_follow);
         Ok((page, continue_after))
     }
@@ -164,7 +173,8 @@ impl SortedRows<'_> {
     /// Scans the table for the keys and locations of the next rows.
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
         let Self { session, server_run, table, key, .. } = self;
-        // The second statement returns two booleans: the server has not restarted, and the table's name still refers to the same table.
+        // The second statement returns two booleans: the server has not restarted, and the table's
+        // name still refers to the same table.
         let sql = format!(
             "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES;
              SELECT {}, {}",
@@ -175,7 +185,8 @@ impl SortedRows<'_> {
         );
 
         let mut rows = VecDeque::new();
-        // The rows of both statements arrive in one callback. A row that is not a key and a `ctid` is taken for the second one's result.
+        // The rows of both statements arrive in one callback. A row that is not a key and a `ctid`
+        // is taken for the second one's result.
         let mut checks = Vec::new();
         let error_context = format!("finding the rows to backfill in `{}`", table.name);
         session
@@ -193,7 +204,8 @@ impl SortedRows<'_> {
             .await?;
 
         ServerRun::require_same(checks.last().is_some_and(|[is_same_server, _]| *is_same_server))?;
-        // There must be exactly one result, with both booleans true. A further entry would be a listed row that could not be parsed.
+        // There must be exactly one result, with both booleans true. A further entry would be a
+        // listed row that could not be parsed.
         if checks != [[true, true]] {
             return Err(
                 Failure::transient(format!("{error_context}: the table has changed")).code(CHANGED)
@@ -240,7 +252,8 @@ impl RowLocations {
     }
 }
 
-/// Whether the page found exactly one row for each of `keys`. Rows that its byte limit cut off are compared only by count.
+/// Whether the page found exactly one row for each of `keys`. Rows that its byte limit cut off are
+/// compared only by count.
 fn has_keys(page: &RowPage, keys: &[i128]) -> bool {
     page.selected_count == keys.len()
         && page.rows.iter().zip(keys).all(|(row, key)| row.place == *key)

@@ -1,16 +1,17 @@
-//! Sets the status column of settled rows. They come from the poller's ledger. A row that cannot be marked yet, for example because it is locked, is retried, and is not read again
-//! meanwhile.
+//! Sets the status column of settled rows. They come from the poller's ledger. A row that cannot be
+//! marked yet, for example because it is locked, is retried, and is not read again meanwhile.
 //!
-//! A restart delivers every unmarked row again. While a row is unmarked, the later rows of its ordering key therefore stay unmarked too,
-//! so that they are delivered again after it.
+//! A restart delivers every unmarked row again. While a row is unmarked, the later rows of its
+//! ordering key therefore stay unmarked too, so that they are delivered again after it.
 //!
 //! Each update checks the epoch through an `EpochHolder`,
 //! so that a session which has been replaced marks nothing.
 //!
-//! In a table without identifying columns, a row is identified by its *row version*, the physical tuple that every update replaces.
-//! If another client updates the row
-//! before it is marked, it is read again. The later rows of its ordering key must then be *repeated* (left unmarked and
-//! read again) as well, or that old event would be the last one that consumers see for the key.
+//! In a table without identifying columns, a row is identified by its *row version*, the physical
+//! tuple that every update replaces. If another client updates the row
+//! before it is marked, it is read again. The later rows of its ordering key must then be
+//! *repeated* (left unmarked and read again) as well, or that old event would be the last one that
+//! consumers see for the key.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -37,8 +38,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRIES_UNTIL_REPORTED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
 const MAX_FAILING_BATCHES: usize = 16;
-/// With more waiting rows than this, most are marked out of order; see [`MarkQueue::supersede_older_rows`]. Otherwise one
-/// locked row of a busy key would collect so many rows behind it that the poller would stop reading the table.
+/// With more waiting rows than this, most are marked out of order; see
+/// [`MarkQueue::supersede_older_rows`]. Otherwise one locked row of a busy key would collect so
+/// many rows behind it that the poller would stop reading the table.
 const MAX_WAITING_ROWS: usize = 1000;
 
 /// The rows of one page whose status column is still to be set.
@@ -53,14 +55,16 @@ pub(super) struct RowsToMark {
 pub(super) struct SettledRow {
     /// The event ID, which lets an index find the row. It is `None` if that column is NULL.
     pub(super) id: Option<String>,
-    /// The text that identifies the row exactly: columns such as its primary key, or else its row version.
+    /// The text that identifies the row exactly: columns such as its primary key, or else its row
+    /// version.
     pub(super) identity: String,
     /// A hash of its ordering key, if it has one.
     pub(super) ordering_key: Option<u64>,
     /// A hash of its sink and destination.
     pub(super) destination: u64,
-    /// Whether the row may be marked even though an earlier row of its key is not. That is safe if a newer row of the key stays
-    /// unmarked, because a restart then still ends the key on its newest event.
+    /// Whether the row may be marked even though an earlier row of its key is not. That is safe if
+    /// a newer row of the key stays unmarked, because a restart then still ends the key on its
+    /// newest event.
     pub(super) is_superseded: bool,
 }
 
@@ -69,7 +73,8 @@ pub(super) struct SettledRow {
 pub(super) struct MarkQueue {
     /// The batches, in the order of delivery.
     batches: VecDeque<MarkBatch>,
-    /// The ordering keys whose rows were left unmarked to be read again, until the ledger takes them.
+    /// The ordering keys whose rows were left unmarked to be read again, until the ledger takes
+    /// them.
     repeated_keys: HashSet<u64>,
 }
 
@@ -113,12 +118,14 @@ impl MarkQueue {
         })
     }
 
-    /// Drops the batches that fail `is_valid`, for example because their table has changed. Their rows are redelivered.
+    /// Drops the batches that fail `is_valid`, for example because their table has changed. Their
+    /// rows are redelivered.
     pub(super) fn retain(&mut self, is_valid: impl Fn(&RowsToMark) -> bool) {
         self.batches.retain(|batch| is_valid(&batch.page));
     }
 
-    /// Takes the keys whose rows in flight must be read again, because an earlier row of the key will be.
+    /// Takes the keys whose rows in flight must be read again, because an earlier row of the key
+    /// will be.
     pub(super) fn take_repeated_keys(&mut self) -> HashSet<u64> {
         std::mem::take(&mut self.repeated_keys)
     }
@@ -171,10 +178,12 @@ impl MarkQueue {
 
     /// Lets most waiting rows be marked out of order, by setting `is_superseded`.
     ///
-    /// A restart delivers the locked row again, and consumers must not end on that old event. These rows therefore keep waiting:
+    /// A restart delivers the locked row again, and consumers must not end on that old event. These
+    /// rows therefore keep waiting:
     ///
     /// - the newest row of each key;
-    /// - the newest row of each key and destination, if an older row of that key waits for the same destination.
+    /// - the newest row of each key and destination, if an older row of that key waits for the same
+    ///   destination.
     fn supersede_older_rows(&mut self) {
         let mut counts = HashMap::<_, usize>::new();
         let mut seen_keys = HashSet::new();
@@ -182,7 +191,8 @@ impl MarkQueue {
             *counts.entry((row.ordering_key, row.destination)).or_default() += 1;
         }
 
-        // Visit the newest rows first. Only the first visit of a key and destination finds its count.
+        // Visit the newest rows first. Only the first visit of a key and destination finds its
+        // count.
         for row in self.batches.iter_mut().flat_map(|it| &mut it.page.rows).rev() {
             let count = counts.remove(&(row.ordering_key, row.destination));
             let is_newest_of_several = count.is_some_and(|count| count > 1);
@@ -191,7 +201,8 @@ impl MarkQueue {
         }
     }
 
-    /// Schedules a retry of the batch at `index`. After a lasting failure, it splits the batch in half.
+    /// Schedules a retry of the batch at `index`. After a lasting failure, it splits the batch in
+    /// half.
     fn on_failure(&mut self, index: usize, failure: Failure) {
         let may_split =
             self.batches.iter().filter(|it| it.failure.is_some()).count() < MAX_FAILING_BATCHES;
@@ -201,7 +212,8 @@ impl MarkQueue {
             warn!(table = %batch.page.table.name, %failure, "cannot update the status column of delivered rows; retrying");
         }
 
-        // Only a lasting failure is kept for `recurring_failure` to report. A temporary one, such as a lock timeout, is just retried.
+        // Only a lasting failure is kept for `recurring_failure` to report. A temporary one, such
+        // as a lock timeout, is just retried.
         batch.failure = Some(failure).filter(crate::postgres::client::is_persistent);
         let count = batch.page.rows.len();
         if batch.failure.is_some() && count > 1 && may_split {
@@ -213,8 +225,8 @@ impl MarkQueue {
 }
 
 impl MarkBatch {
-    /// Marks and removes the rows that are not locked and follow no unmarked row of their key. `blocked_keys` are the keys
-    /// that have unmarked rows in earlier batches.
+    /// Marks and removes the rows that are not locked and follow no unmarked row of their key.
+    /// `blocked_keys` are the keys that have unmarked rows in earlier batches.
     async fn write(
         &mut self,
         session: &SqlSession,
@@ -225,11 +237,13 @@ impl MarkBatch {
             row.is_superseded || row.ordering_key.is_none_or(|key| !blocked_keys.contains(&key))
         };
         let mut ready = Vec::from_iter(self.page.rows.iter().filter(is_unblocked));
-        // This becomes `Some` if a row is locked. The inner value is the locker's process ID, if that is known.
+        // This becomes `Some` if a row is locked. The inner value is the locker's process ID, if
+        // that is known.
         let mut locker = None;
         let mut vanished_rows = HashSet::new();
 
-        // The statement marks all rows or none, so remove those that it cannot mark until it succeeds.
+        // The statement marks all rows or none, so remove those that it cannot mark until it
+        // succeeds.
         while !ready.is_empty() {
             let MarkObstacles { locked: locked_rows, pid, missing } =
                 self.page.write(session, holder, &ready).await?;
@@ -238,7 +252,8 @@ impl MarkBatch {
                 if !keys.is_empty() {
                     return Ok(MarkOutcome::RepeatKeys(keys));
                 }
-                // Each missing row was deleted, was marked by another client, or has no key to keep in order. Stop tracking these rows.
+                // Each missing row was deleted, was marked by another client, or has no key to keep
+                // in order. Stop tracking these rows.
                 ready.retain(|row| !missing.contains(&row.identity));
                 vanished_rows.extend(missing);
                 continue;
@@ -309,8 +324,8 @@ impl RowsToMark {
         self.rows.retain(|row| row.ordering_key.is_none_or(|key| !keys.contains(&key)));
     }
 
-    /// Returns the ordering keys of the `missing` row versions whose row still exists unmarked, and so was updated. The
-    /// other rows were deleted or marked by another client.
+    /// Returns the ordering keys of the `missing` row versions whose row still exists unmarked, and
+    /// so was updated. The other rows were deleted or marked by another client.
     async fn keys_of_updated_rows(
         &self,
         session: &SqlSession,
@@ -336,8 +351,8 @@ impl RowsToMark {
             .await?;
         let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
 
-        // *Unsent* means here that the row's status column is still unset. A row without an ID cannot be looked up, so it is assumed
-        // to have been updated.
+        // *Unsent* means here that the row's status column is still unset. A row without an ID
+        // cannot be looked up, so it is assumed to have been updated.
         let is_unsent =
             |row: &&SettledRow| row.id.as_deref().is_none_or(|id| unsent_ids.contains(id));
         Ok(missing_rows.into_iter().filter(is_unsent).filter_map(|row| row.ordering_key).collect())
@@ -345,8 +360,8 @@ impl RowsToMark {
 
     /// Marks all of `rows`, or none and returns those that are locked or missing.
     ///
-    /// The statement checks the fencing epoch. A later session may have deleted a parked event in order to read its row
-    /// again, and marking that row would then lose the event.
+    /// The statement checks the fencing epoch. A later session may have deleted a parked event in
+    /// order to read its row again, and marking that row would then lose the event.
     async fn write(
         &self,
         session: &SqlSession,
@@ -363,21 +378,25 @@ impl RowsToMark {
         let name = table.name.sql();
         let identity = table.row_identity_sql();
         let identities = text_array(rows.iter().map(|row| &row.identity));
-        // A row that is not found matters only if it is identified by its version, because it may have been updated.
+        // A row that is not found matters only if it is identified by its version, because it may
+        // have been updated.
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
 
         // The statement has four steps:
-        // - `wanted` finds the rows that are still unmarked, provided that the table's name still refers to the same table.
+        // - `wanted` finds the rows that are still unmarked, provided that the table's name still
+        //   refers to the same table.
         // - `missing` lists the `required` rows that were not found.
-        // - `free` checks the fencing epoch, and locks the rows that no other transaction has locked.
+        // - `free` checks the fencing epoch, and locks the rows that no other transaction has
+        //   locked.
         // - `marked` updates the rows, but only if all are free and none is missing.
         //
         // The result lists the locked rows with their locker's process ID, and the missing rows.
         //
-        // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so `(tableoid, ctid)` is tested too, and
-        // `IS TRUE` keeps the planner from turning that test into a join.
-        // `RESTORE_SEARCH_PATH_SQL` undoes the relay's own `search_path`, because the application's triggers may use unqualified names.
+        // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so
+        // `(tableoid, ctid)` is tested too, and `IS TRUE` keeps the planner from turning
+        // that test into a join. `RESTORE_SEARCH_PATH_SQL` undoes the relay's own
+        // `search_path`, because the application's triggers may use unqualified names.
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
@@ -423,10 +442,12 @@ impl RowsToMark {
     }
 }
 
-/// Marks up to `max_rows` unmarked rows that meet the SQL `condition` and are not locked. Returns how many it marked.
+/// Marks up to `max_rows` unmarked rows that meet the SQL `condition` and are not locked. Returns
+/// how many it marked.
 ///
-/// This is for rows that need no delivery, because the stored state already counts them as processed or leaves them out.
-/// They do not pass through the ledger, and their order does not matter.
+/// This is for rows that need no delivery, because the stored state already counts them as
+/// processed or leaves them out. They do not pass through the ledger, and their order does not
+/// matter.
 pub(super) async fn mark_where(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -436,8 +457,8 @@ pub(super) async fn mark_where(
     max_rows: u64,
 ) -> Result<u64, Failure> {
     let name = table.name.sql();
-    // `due` locks the rows, unless the session has lost its fencing epoch. A trigger could override the update, so only the
-    // rows whose status column is really set afterwards are counted.
+    // `due` locks the rows, unless the session has lost its fencing epoch. A trigger could override
+    // the update, so only the rows whose status column is really set afterwards are counted.
     let sql = format!(
         "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
          WITH due AS MATERIALIZED (

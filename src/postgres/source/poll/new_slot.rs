@@ -1,10 +1,13 @@
-//! Creates the slot, in the background, for a relay in WAL mode that has none and therefore runs the poller.
+//! Creates the slot, in the background, for a relay in WAL mode that has none and therefore runs
+//! the poller.
 //!
-//! A slot would retain WAL for as long as the tables' backlog is read, so it is created only after the poller has caught
-//! up. It is created immediately if some table cannot be polled, or if logical messages are configured, which only a slot
-//! captures. Slot creation waits for every open transaction, and polling continues if that takes long.
+//! A slot would retain WAL for as long as the tables' backlog is read, so it is created only after
+//! the poller has caught up. It is created immediately if some table cannot be polled, or if
+//! logical messages are configured, which only a slot captures. Slot creation waits for every open
+//! transaction, and polling continues if that takes long.
 //!
-//! In the stored state, `checkpoint.source` says whether the relay's progress already comes from a slot.
+//! In the stored state, `checkpoint.source` says whether the relay's progress already comes from a
+//! slot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +26,9 @@ use crate::postgres::store::state::Source;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
-/// How long polling pauses once the creation has started. If the slot is ready within this time, it takes over without further polling.
-/// That is preferable, because only the slot delivers events in commit order.
+/// How long polling pauses once the creation has started. If the slot is ready within this time, it
+/// takes over without further polling. That is preferable, because only the slot delivers events in
+/// commit order.
 const POLLING_PAUSE: Duration = Duration::from_secs(5);
 /// How long one attempt waits for open transactions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,7 +45,8 @@ pub(super) struct NewSlot {
 }
 
 impl Poller {
-    /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be read now.
+    /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be
+    /// read now.
     pub(super) async fn advance_slot_creation(
         &mut self,
         session: &SqlSession,
@@ -63,8 +68,9 @@ impl Poller {
             return Ok(true);
         }
 
-        // The slot is created only after the pinned tables are backfilled, because a new slot would make those backfills start over. A
-        // *stuck* backfill is not waited for: it has failed before reading its first page, and so has no progress to lose.
+        // The slot is created only after the pinned tables are backfilled, because a new slot would
+        // make those backfills start over. A *stuck* backfill is not waited for: it has
+        // failed before reading its first page, and so has no progress to lose.
         let has_cursor =
             |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
         let is_stuck =
@@ -91,8 +97,9 @@ impl Poller {
                 && self.new_slot.started_at.is_none_or(|since| since.elapsed() >= POLLING_PAUSE));
         };
 
-        // `record_slot` stores the position and time of the slot's creation. `attach_slot` makes the slot the relay's source, and pins
-        // every table, because the rows that committed before `position` must still be read from the tables.
+        // `record_slot` stores the position and time of the slot's creation. `attach_slot` makes
+        // the slot the relay's source, and pins every table, because the rows that
+        // committed before `position` must still be read from the tables.
         let slot_name = &self.feed.ledger.owner.holder.slot;
         record_slot(session, slot_name, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
@@ -123,14 +130,15 @@ async fn create(polling: &PollingSetup) -> Result<Lsn, Failure> {
     }
 }
 
-/// Makes one attempt to create the slot. An existing, unused slot is accepted wherever it starts, because every table is
-/// backfilled afterwards.
+/// Makes one attempt to create the slot. An existing, unused slot is accepted wherever it starts,
+/// because every table is backfilled afterwards.
 async fn try_create(
     PollingSetup { settings, application_name, .. }: &PollingSetup,
     name: &str,
 ) -> Result<Lsn, Failure> {
     let application_name = format!("{application_name} slot");
-    // The creation blocks its own SQL session, so this additional one looks up the transactions that it waits for.
+    // The creation blocks its own SQL session, so this additional one looks up the transactions
+    // that it waits for.
     let watcher = connect(settings, &application_name).await?;
     match slot::describe(&watcher, name).await? {
         None => Ok(slot::create(

@@ -1,12 +1,17 @@
-//! Reads a table's rows for one polling round: those that one snapshot sees and an earlier one does not.
+//! Reads a table's rows for one polling round: those that one snapshot sees and an earlier one does
+//! not.
 //!
-//! The `xid` column, which holds the inserting transaction's ID, selects the rows. The order column sorts them. In this module, a row's *place* is its value in the order column, not an event's place in the stream.
+//! The `xid` column, which holds the inserting transaction's ID, selects the rows. The order column
+//! sorts them. In this module, a row's *place* is its value in the order column, not an event's
+//! place in the stream.
 //!
-//! The index on `xid` groups rows by transaction, so each page would sort all the remaining rows of a long round. Instead,
-//! one query lists the places and transactions of many rows, and the later pages are read by that list.
+//! The index on `xid` groups rows by transaction, so each page would sort all the remaining rows of
+//! a long round. Instead, one query lists the places and transactions of many rows, and the later
+//! pages are read by that list.
 //!
-//! A table in WAL mode usually has no such index, but is polled until a new slot exists. Finding each page by its
-//! transactions would then scan the table every time, so those pages are read by location (`ctid`), like a backfill's.
+//! A table in WAL mode usually has no such index, but is polled until a new slot exists. Finding
+//! each page by its transactions would then scan the table every time, so those pages are read by
+//! location (`ctid`), like a backfill's.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,7 +28,8 @@ use crate::primitives::failure::Failure;
 /// The next new rows of a table, in order.
 #[derive(Deserialize)]
 struct FoundPlaces {
-    /// This is `Some(true)` if the server has not restarted or failed over, and the table's name still refers to the same OID.
+    /// This is `Some(true)` if the server has not restarted or failed over, and the table's name
+    /// still refers to the same OID.
     is_unchanged: Option<bool>,
     /// The transaction ID and the place of each row, as in `750 1,750 2`.
     pairs: Option<String>,
@@ -39,11 +45,13 @@ pub(super) struct NewRows<'a> {
     xid: String,
     /// The quoted name of the order column.
     order: String,
-    /// Disjoint conditions on `xid`: one for the transactions that began after the earlier snapshot, and one for those that
-    /// were running in it, if any have ended. They are queried separately, because an `OR` would scan the whole table.
+    /// Disjoint conditions on `xid`: one for the transactions that began after the earlier
+    /// snapshot, and one for those that were running in it, if any have ended. They are
+    /// queried separately, because an `OR` would scan the whole table.
     ranges: Vec<String>,
-    /// Excludes the rows that the table's progress counts as processed whatever their `xid`, such as old rows that were restored from
-    /// another server. It also excludes the rows that a row filter or an operator has left out.
+    /// Excludes the rows that the table's progress counts as processed whatever their `xid`, such
+    /// as old rows that were restored from another server. It also excludes the rows that a
+    /// row filter or an operator has left out.
     filter: String,
     /// The value for [`PageQuery::caught_up_xid`].
     caught_up_xid: u64,
@@ -52,7 +60,8 @@ pub(super) struct NewRows<'a> {
 /// The rows that come next in a table's round. At most one of the lists is in use.
 #[derive(Debug, Default)]
 pub(super) struct RowPlaces {
-    /// Whether the table has an index on `xid`. It is looked up only when a round needs a second page, and is `None` until then.
+    /// Whether the table has an index on `xid`. It is looked up only when a round needs a second
+    /// page, and is `None` until then.
     has_xid_index: Option<bool>,
     /// The places with their transaction IDs, for a table with an index on `xid`.
     transactions: KeyList<u64>,
@@ -61,8 +70,8 @@ pub(super) struct RowPlaces {
 }
 
 impl<'a> NewRows<'a> {
-    /// Describes the rows that the snapshot `to` sees and the table's progress does not. Returns `None` if the table lacks
-    /// an `xid` or order column.
+    /// Describes the rows that the snapshot `to` sees and the table's progress does not. Returns
+    /// `None` if the table lacks an `xid` or order column.
     pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
         let (xid, order) = table.xid_and_order_sql()?;
         let from = state.progress(table.oid);
@@ -81,7 +90,8 @@ impl<'a> NewRows<'a> {
             order,
             ranges,
             caught_up_xid: state.caught_up_xid(table),
-            // The first condition excludes the rows that count as processed whatever their `xid`, and the second those that are left out.
+            // The first condition excludes the rows that count as processed whatever their `xid`,
+            // and the second those that are left out.
             filter: format!(
                 "{} AND {}",
                 from.past_horizon_and_baseline_sql(table),
@@ -90,13 +100,15 @@ impl<'a> NewRows<'a> {
         })
     }
 
-    /// Returns an SQL condition on `xid` alone. It holds for all new rows, and also for those that `filter` excludes.
+    /// Returns an SQL condition on `xid` alone. It holds for all new rows, and also for those that
+    /// `filter` excludes.
     pub(super) fn xid_condition(&self) -> String {
         self.ranges.join(" OR ")
     }
 
-    /// Reads the page that follows the place `after`, or the first page for `None`. Also returns the page's last place if
-    /// more rows may follow. Fails if the server has restarted since `server_run` was read.
+    /// Reads the page that follows the place `after`, or the first page for `None`. Also returns
+    /// the page's last place if more rows may follow. Fails if the server has restarted since
+    /// `server_run` was read.
     pub(super) async fn page(
         &self,
         session: &SqlSession,
@@ -121,11 +133,13 @@ impl<'a> NewRows<'a> {
                 }
             }
         };
-        // The shared paging code uses `i128` for its sort keys, but a place is a `bigint`, so it always fits.
+        // The shared paging code uses `i128` for its sort keys, but a place is a `bigint`, so it
+        // always fits.
         Ok((page, continue_after.and_then(|place| i64::try_from(place).ok())))
     }
 
-    /// Reads the first page, which needs no list. A `SortedPage` is the page, and its last place if more rows may follow.
+    /// Reads the first page, which needs no list. A `SortedPage` is the page, and its last place if
+    /// more rows may follow.
     async fn first_page(
         &self,
         session: &SqlSession,
@@ -186,8 +200,9 @@ impl<'a> NewRows<'a> {
             limits,
             key: format!("{}::bigint", self.order),
             condition: format!("({}) AND {}", self.xid_condition(), self.filter),
-            // `identity` finds a row again to set its status column, which this kind of polling does not do. `extra` is an additional SQL
-            // expression to read with each page, and none is needed.
+            // `identity` finds a row again to set its status column, which this kind of polling
+            // does not do. `extra` is an additional SQL expression to read with each
+            // page, and none is needed.
             identity: None,
             extra: "NULL".to_owned(),
             caught_up_xid: self.caught_up_xid,
@@ -200,14 +215,15 @@ impl<'a> NewRows<'a> {
 
     /// Returns the `SELECT … FROM` of a page, whose first column is the place.
     fn select_sql(&self) -> String {
-        // `coalesce` makes a NULL sort first. `+ 0` turns the column into an expression, so that the planner cannot choose an index on
-        // the order column over the one on `xid`.
+        // `coalesce` makes a NULL sort first. `+ 0` turns the column into an expression, so that
+        // the planner cannot choose an index on the order column over the one on `xid`.
         let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
         let identity_for_marking = None;
         select_rows_sql(self.table, &place, identity_for_marking)
     }
 
-    /// Lists the places after `after` with their transaction IDs. It ignores `filter`, so that an index-only scan suffices.
+    /// Lists the places after `after` with their transaction IDs. It ignores `filter`, so that an
+    /// index-only scan suffices.
     async fn list_places(
         &self,
         session: &SqlSession,
@@ -239,7 +255,8 @@ impl<'a> NewRows<'a> {
         Ok(KeyList::new(rows, MAX_LISTED_ROWS))
     }
 
-    /// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to each part and to the whole.
+    /// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to
+    /// each part and to the whole.
     fn union(&self, query: impl Fn(&str) -> String, order_and_limit: &str) -> String {
         let parts: Vec<_> = self
             .ranges

@@ -1,4 +1,5 @@
-//! Holds what the poller remembers about each table during one session: its cursor, its copies (stored events) and its failures.
+//! Holds what the poller remembers about each table during one session: its cursor, its copies
+//! (stored events) and its failures.
 //!
 //! The module does no I/O. Each read changes the table's health as follows:
 //!
@@ -36,8 +37,8 @@ pub(super) struct PolledTables(BTreeMap<u32, PolledTable>);
 
 #[derive(Debug, Default)]
 pub(super) struct PolledTable {
-    /// Where an unfinished read continues. The stored state is not enough: it has only the cursor of the latest read, and none
-    /// for a table that was suspended during a round.
+    /// Where an unfinished read continues. The stored state is not enough: it has only the cursor
+    /// of the latest read, and none for a table that was suspended during a round.
     cursor: Option<ReadCursor>,
     copies: StoredCopies,
     health: TableHealth,
@@ -49,12 +50,15 @@ pub(super) enum StoredCopies {
     /// The copies have not been looked up yet.
     #[default]
     Unlisted,
-    /// The events that were parked when the session started. The poller may still add dead and skipped ones.
+    /// The events that were parked when the session started. The poller may still add dead and
+    /// skipped ones.
     FoundAtStart(CopyFilter),
-    /// The table was pinned for a backfill during this session, so its copies must be listed again. If there are any, the poller
-    /// restarts the session, because the backfill could otherwise queue an older event behind a parked one of its key.
+    /// The table was pinned for a backfill during this session, so its copies must be listed again.
+    /// If there are any, the poller restarts the session, because the backfill could otherwise
+    /// queue an older event behind a parked one of its key.
     Outdated,
-    /// The copies have been looked up for the current read. The filter holds those whose rows the read has not reached yet.
+    /// The copies have been looked up for the current read. The filter holds those whose rows the
+    /// read has not reached yet.
     Listed(CopyFilter),
 }
 
@@ -116,7 +120,8 @@ impl PolledTables {
         self.0.values().filter_map(PolledTable::recurring_failure)
     }
 
-    /// Forgets the cursors of the tables that have left `state`, and the failures of those that have left `catalog`.
+    /// Forgets the cursors of the tables that have left `state`, and the failures of those that
+    /// have left `catalog`.
     pub(super) fn forget_removed(&mut self, state: &State, catalog: &Catalog) {
         for (oid, table) in &mut self.0 {
             if state.entry(*oid).is_none() {
@@ -133,8 +138,9 @@ impl PolledTable {
     /// Records the cursor after a page. `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
-        // The poller sends a page without listing the copies only if it knows that the table has none. An empty list records that
-        // knowledge, so that the poller does not look for copies before later pages.
+        // The poller sends a page without listing the copies only if it knows that the table has
+        // none. An empty list records that knowledge, so that the poller does not look for
+        // copies before later pages.
         if !matches!(self.copies, StoredCopies::Listed(_)) {
             self.on_copies_listed(CopyFilter::default());
         }
@@ -142,8 +148,9 @@ impl PolledTable {
 
     /// Records that the table was pinned. `repair` is the kind of read that will remove the pin.
     ///
-    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The variants that sort after it, `Backfill` and
-    /// `Requested`, read the table from its start, so the cursor is dropped. The sabotage `DropCursor` drops it for a suspended table too.
+    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The variants that
+    /// sort after it, `Backfill` and `Requested`, read the table from its start, so the cursor
+    /// is dropped. The sabotage `DropCursor` drops it for a suspended table too.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -151,14 +158,14 @@ impl PolledTable {
         }
     }
 
-    /// Prepares for a backfill by discarding the list of copies. The backfill must also omit the events that were parked or skipped after
-    /// that list was made.
+    /// Prepares for a backfill by discarding the list of copies. The backfill must also omit the
+    /// events that were parked or skipped after that list was made.
     pub(super) fn expect_backfill(&mut self) {
         self.copies = StoredCopies::Outdated;
     }
 
-    /// Records that the backfill was *narrowed*. A backfill first reads the rows whose order column is NULL, and then starts over as a
-    /// new read of only the other rows.
+    /// Records that the backfill was *narrowed*. A backfill first reads the rows whose order column
+    /// is NULL, and then starts over as a new read of only the other rows.
     pub(super) fn on_backfill_narrowed(&mut self) {
         self.cursor = None;
         self.copies = StoredCopies::Unlisted;
@@ -193,8 +200,8 @@ impl PolledTable {
         self.health = TableHealth::Readable;
     }
 
-    /// Updates the health after a failure of the table, and returns what to do. `is_named` says whether the table is
-    /// configured by its name rather than by a pattern.
+    /// Updates the health after a failure of the table, and returns what to do. `is_named` says
+    /// whether the table is configured by its name rather than by a pattern.
     pub(super) fn on_failed_read(
         &mut self,
         failure: &Failure,
@@ -210,8 +217,9 @@ impl PolledTable {
             TableHealth::Suspended { retries, since, .. } => (retries, since),
         };
 
-        // A table that only matches a pattern is suspended even after a lasting failure, so that the other tables continue. The
-        // exception is a value that the server cannot return, for example because of its encoding or size.
+        // A table that only matches a pattern is suspended even after a lasting failure, so that
+        // the other tables continue. The exception is a value that the server cannot
+        // return, for example because of its encoding or size.
         let is_lasting = failure.class() != FailureClass::Transient;
         if is_lasting && (is_named || is_unsendable(failure)) {
             return AfterFailedRead::Halt;
@@ -252,7 +260,8 @@ mod tests {
         Failure::transient("lock timeout").code("55P03")
     }
 
-    /// Returns a table with one listed copy, whose read has reached the row with the identity value 10.
+    /// Returns a table with one listed copy, whose read has reached the row with the identity
+    /// value 10.
     fn partly_read() -> PolledTable {
         let mut table = PolledTable::default();
         let mut copies = CopyFilter::default();
@@ -268,7 +277,8 @@ mod tests {
         let denied = Failure::fixable("permission denied").code("42501");
         let unsendable = Failure::fixable("invalid encoding").code("22021");
         let now = Instant::now();
-        // Only the lock timeout is transient. The code 22021 (character_not_in_repertoire) is what makes a failure count as unsendable.
+        // Only the lock timeout is transient. The code 22021 (character_not_in_repertoire) is what
+        // makes a failure count as unsendable.
         for (failure, is_named, expected) in [
             (locked(), false, Suspend),
             (locked(), true, Suspend),

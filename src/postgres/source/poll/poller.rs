@@ -1,7 +1,8 @@
 //! The main loop of the task that reads the outbox tables. The sibling modules implement its steps.
 //!
-//! The poller alternates between backfill pages and polling rounds. Every write of the ledger renews the lease. While the lease lasts, a lost
-//! connection does not end the session: the page is read again on a new connection.
+//! The poller alternates between backfill pages and polling rounds. Every write of the ledger
+//! renews the lease. While the lease lasts, a lost connection does not end the session: the page is
+//! read again on a new connection.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ use crate::primitives::failure::{Failure, FailureClass};
 
 /// The pause after a round that found rows. It grows with each round that finds none.
 pub(super) const MIN_POLL_PAUSE: Duration = Duration::from_millis(20);
-/// Caps `poll_interval` while a slot is about to take over, a table is pinned, or the expected notifications cannot arrive.
+/// Caps `poll_interval` while a slot is about to take over, a table is pinned, or the expected
+/// notifications cannot arrive.
 const MAX_SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// How often the poller shows the liveness probe that it is running.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,10 +56,12 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
-    /// The tables in `catalog` that were renamed aside, and are drained before those that have taken their names.
+    /// The tables in `catalog` that were renamed aside, and are drained before those that have
+    /// taken their names.
     pub(super) replaced: ReplacedTables,
-    /// Whether the poller must end this session and request a new one. Before a table is read again from an earlier point, the parked
-    /// events that the read will repeat must be removed from the store, or older events would be queued behind them. That removal happens
+    /// Whether the poller must end this session and request a new one. Before a table is read
+    /// again from an earlier point, the parked events that the read will repeat must be
+    /// removed from the store, or older events would be queued behind them. That removal happens
     /// only at the start of a session.
     pub(super) must_reopen: bool,
     pub(super) backfills: Backfills,
@@ -65,10 +69,12 @@ pub(super) struct Poller {
     pub(super) round: Option<Round>,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
-    /// The ledger's `reread_count` when the last round began. That count rises when rows are left unmarked in order to be read again,
-    /// in which case the next round must read the tables even if nothing was committed.
+    /// The ledger's `reread_count` when the last round began. That count rises when rows are left
+    /// unmarked in order to be read again, in which case the next round must read the tables
+    /// even if nothing was committed.
     pub(super) seen_reread_count: u64,
-    /// Schedules the search for rows that polling misses, for example because their transaction ID column is NULL.
+    /// Schedules the search for rows that polling misses, for example because their transaction ID
+    /// column is NULL.
     pub(super) audit_schedule: RowAuditSchedule,
     /// The tables that had copies when the session began. It is `None` until they are looked up.
     tables_with_copies: Option<HashSet<TableName>>,
@@ -87,7 +93,8 @@ pub(super) struct Poller {
 impl Poller {
     pub(super) fn new(mut polling: PollingSetup, feed: Feed, catalog: Catalog) -> Self {
         let wakeup = Wakeup::default();
-        // `server_run` lets a survey detect that the server has restarted or failed over since the session began.
+        // `server_run` lets a survey detect that the server has restarted or failed over since the
+        // session began.
         let server_run = &feed.ledger.owner.holder.server_run;
         let surveys = Surveys::new(
             &polling.settings,
@@ -95,7 +102,8 @@ impl Poller {
             server_run,
             Arc::clone(&wakeup.signal),
         );
-        // For each table, this recognizes the rows whose events were still parked when the session started.
+        // For each table, this recognizes the rows whose events were still parked when the session
+        // started.
         let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
@@ -119,20 +127,23 @@ impl Poller {
         }
     }
 
-    /// Polls until the source is stopped or a failure ends the session, and then stores the settled progress.
+    /// Polls until the source is stopped or a failure ends the session, and then stores the settled
+    /// progress.
     pub(super) async fn run(mut self, session: SqlSession) -> Result<(), Failure> {
         let mut session = Some(session);
         let mut confirmed = self.feed.confirmed.clone();
         let health = Arc::clone(&self.feed.health);
-        // The liveness probe passes as long as `reader_iterations` rises. A timer raises it even during a long read, which cannot hang
-        // because every statement has its own deadline.
+        // The liveness probe passes as long as `reader_iterations` rises. A timer raises it even
+        // during a long read, which cannot hang because every statement has its own
+        // deadline.
         let heartbeat = async {
             loop {
                 health.lock().reader_iterations += 1;
                 sleep(HEARTBEAT_INTERVAL).await;
             }
         };
-        // This detects a smart shutdown by logging in periodically. `renew_after` gives the interval at which other tasks reconnect.
+        // This detects a smart shutdown by logging in periodically. `renew_after` gives the
+        // interval at which other tasks reconnect.
         let shutdown = wait_for_shutdown(
             self.polling.settings.clone(),
             self.polling.application_name.clone(),
@@ -148,14 +159,16 @@ impl Poller {
             () = heartbeat => Ok(()),
         };
 
-        // A failing poller also stores what is settled, so that the next attempt does not send it again.
+        // A failing poller also stores what is settled, so that the next attempt does not send it
+        // again.
         let closed = timeout(CLOSE_TIMEOUT, self.close(session, result.is_err())).await;
         result.and(
             closed.unwrap_or_else(|_| Err(Failure::transient("timed out waiting for the server"))),
         )
     }
 
-    /// Repeats the main step, and reconnects after transient failures. `session` is `None` while there is no connection.
+    /// Repeats the main step, and reconnects after transient failures. `session` is `None` while
+    /// there is no connection.
     async fn poll_until_failure(&mut self, session: &mut Option<SqlSession>) -> Failure {
         let mut consecutive_failures = 0;
         loop {
@@ -173,7 +186,8 @@ impl Poller {
 
             debug!(%failure, "resuming polling on a new connection");
             consecutive_failures += 1;
-            // A lock timeout is reported immediately, because the statement has already waited for the default `lock_timeout`.
+            // A lock timeout is reported immediately, because the statement has already waited for
+            // the default `lock_timeout`.
             if consecutive_failures == FAILURES_UNTIL_BLOCKED
                 || failure.error_code() == Some(LOCK_NOT_AVAILABLE)
             {
@@ -186,7 +200,8 @@ impl Poller {
         }
     }
 
-    /// Reads at most one backfill page and takes one step of a round, or pauses if there is nothing to do.
+    /// Reads at most one backfill page and takes one step of a round, or pauses if there is nothing
+    /// to do.
     async fn step(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.feed.write_ledger_if_due(session).await?;
         if self.needs_new_session() {
@@ -204,9 +219,11 @@ impl Poller {
         let may_read = self.advance_slot_creation(session).await?;
         if may_read {
             is_busy = self.advance_backfill(session).await?;
-            // A backfill that has pages to read gets a time slice, after which the other tables have their turn.
+            // A backfill that has pages to read gets a time slice, after which the other tables
+            // have their turn.
             let is_round_due = !is_busy || self.backfills.is_time_slice_over();
-            // A relay whose source is its slot runs the poller only for backfills, and has no rounds.
+            // A relay whose source is its slot runs the poller only for backfills, and has no
+            // rounds.
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
                 let has_more = self.advance_round(session).await? || self.is_backfilling();
                 is_busy = is_busy || has_more;
@@ -216,8 +233,9 @@ impl Poller {
         if is_busy { Ok(()) } else { self.wait_for_next_round(session).await }
     }
 
-    /// Whether the relay's next task needs a new session. Those tasks are reading the slot (`Stream`, or `Drain` before a switch to
-    /// polling), reading a table again, and giving parked events the new name of their renamed table.
+    /// Whether the relay's next task needs a new session. Those tasks are reading the slot
+    /// (`Stream`, or `Drain` before a switch to polling), reading a table again, and giving
+    /// parked events the new name of their renamed table.
     fn needs_new_session(&self) -> bool {
         let state = &self.feed.ledger.state;
         matches!(
@@ -227,7 +245,8 @@ impl Poller {
             || state.renames(&self.catalog).iter().any(|(oid, ..)| !self.replaced.contains(*oid))
     }
 
-    /// Reports that nothing more is read. Once all events are settled, it stores the progress and requests a new session.
+    /// Reports that nothing more is read. Once all events are settled, it stores the progress and
+    /// requests a new session.
     async fn request_new_session(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.feed.health.lock().is_exhausted = true;
         if self.feed.ledger.is_settled() && !self.feed.health.lock().needs_reopen {
@@ -237,14 +256,15 @@ impl Poller {
         self.feed.wait_renewing_lease(session, sleep(MIN_POLL_PAUSE)).await
     }
 
-    /// Waits for room in the window, lists the table's copies, and returns the limits of its next page. Sets `must_reopen`
-    /// if a backfill must not start in this session.
+    /// Waits for room in the window, lists the table's copies, and returns the limits of its next
+    /// page. Sets `must_reopen` if a backfill must not start in this session.
     pub(super) async fn prepare_page(
         &mut self,
         session: &SqlSession,
         table: &Table,
     ) -> Result<PageLimits, Failure> {
-        // A table must not be read if its rows could not be compared with its parked events when the session started.
+        // A table must not be read if its rows could not be compared with its parked events when
+        // the session started.
         if let Some(failure) = self.polling.uncompared.get(&table.name) {
             return Err(failure.clone());
         }
@@ -267,13 +287,15 @@ impl Poller {
     async fn list_copies(&mut self, session: &SqlSession, table: &Table) -> Result<(), Failure> {
         let source = &self.polling.source;
         let state = &self.feed.ledger.state;
-        // `holder` identifies this session as the relay's owner, and has the queries on the relay's stored events.
+        // `holder` identifies this session as the relay's owner, and has the queries on the relay's
+        // stored events.
         let holder = &self.feed.ledger.owner.holder;
         if self.tables_with_copies.is_none() {
             self.tables_with_copies = Some(holder.tables_with_stored_events(session).await?);
         }
-        // `tables_with_copies` does not know of events that this session has parked since. That matters only for a pinned table, whose
-        // read can go back to the rows of such events.
+        // `tables_with_copies` does not know of events that this session has parked since. That
+        // matters only for a pinned table, whose read can go back to the rows of such
+        // events.
         let may_have_copies = state.pin_of(table.oid).is_some()
             || self.tables_with_copies.as_ref().is_some_and(|it| it.contains(&table.name));
         if !may_have_copies {
@@ -284,20 +306,22 @@ impl Poller {
         let mut copies = match polled.copies() {
             StoredCopies::Listed(_) => return Ok(()),
             StoredCopies::FoundAtStart(copies) => copies.clone(),
-            // Compare the stored events with the rows that are still to be read, which `pending_sql` selects.
+            // Compare the stored events with the rows that are still to be read, which
+            // `pending_sql` selects.
             StoredCopies::Unlisted | StoredCopies::Outdated => {
                 holder
                     .find_copies(session, source, table, state.pending_sql(table).as_str())
                     .await?
             }
         };
-        // The list is `Outdated` if the table was pinned for a backfill during this session. That backfill may read an event that is
-        // older than a parked event of the same key, and would queue it behind the newer one. A new session avoids that.
+        // The list is `Outdated` if the table was pinned for a backfill during this session. That
+        // backfill may read an event that is older than a parked event of the same key, and
+        // would queue it behind the newer one. A new session avoids that.
         if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
             self.must_reopen = true;
         }
-        // A backfill with `repeats_keys` also sends the later, processed rows of each key again, but must omit the dead and
-        // skipped ones.
+        // A backfill with `repeats_keys` also sends the later, processed rows of each key again,
+        // but must omit the dead and skipped ones.
         let target = state.plan_for(source, &self.catalog, table).backfill_target();
         if target.is_some_and(|it| it.repeats_keys) {
             copies.add_discarded(&holder.discarded_digests(session, source, &table.name).await?);
@@ -308,7 +332,8 @@ impl Poller {
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.
     async fn wait_for_next_round(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // Keep the pause short if a slot will take over, if the expected notifications cannot arrive, or if a table is pinned.
+        // Keep the pause short if a slot will take over, if the expected notifications cannot
+        // arrive, or if a table is pinned.
         let slot_will_take_over = self.polling.overlap.is_some();
         let is_short = slot_will_take_over
             || self.wakeup.misses_notifications()
@@ -342,7 +367,8 @@ impl Poller {
         };
         let Feed { ledger, confirmed, .. } = &mut self.feed;
         if has_failed {
-            // `ledger.position` is the end of the events that were sent. Half of the timeout is left for the write below.
+            // `ledger.position` is the end of the events that were sent. Half of the timeout is
+            // left for the write below.
             drop(timeout(CLOSE_TIMEOUT / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
         }
 

@@ -1,8 +1,9 @@
 //! Finds the tables that have no new rows, so that a poller with many tables can skip them.
 //!
-//! The poller normally checks its tables for new rows with the query in [`probe`](super::probe), most of whose cost is planning. This
-//! filter runs before that query, and avoids the planning by using prepared statements.
-//! It is disabled behind a connection pooler, where the statements would stay in SQL sessions that other clients use.
+//! The poller normally checks its tables for new rows with the query in [`probe`](super::probe),
+//! most of whose cost is planning. This filter runs before that query, and avoids the planning by
+//! using prepared statements. It is disabled behind a connection pooler, where the statements would
+//! stay in SQL sessions that other clients use.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,28 +18,32 @@ use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for new rows";
-/// `LOOKUP` makes the planner prefer indexes, and a generic plan is reused between executions. The short lock timeout keeps a locked
-/// table from delaying the others.
+/// `LOOKUP` makes the planner prefer indexes, and a generic plan is reused between executions. The
+/// short lock timeout keeps a locked table from delaying the others.
 const LIMITS: Limits =
     Limits::LOOKUP.with(QuerySetting::GenericPlan).with_lock(Duration::from_millis(20));
-/// These errors mean that a prepared statement is missing or exists already, which reveals an undetected pooler.
+/// These errors mean that a prepared statement is missing or exists already, which reveals an
+/// undetected pooler.
 const SHARED_SESSION_ERRORS: [SqlState; 2] =
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT];
 
 /// The prepared statements of one connection. It must be reset after a reconnect.
 #[derive(Debug, Default)]
 pub(super) struct Prefilter {
-    /// Whether the connection reaches the server without a pooler. It is `None` until that is first needed.
+    /// Whether the connection reaches the server without a pooler. It is `None` until that is
+    /// first needed.
     is_direct: Option<bool>,
-    /// The query that is prepared for each chunk of tables, by the chunk's index, or `None` if there is none yet.
+    /// The query that is prepared for each chunk of tables, by the chunk's index, or `None` if
+    /// there is none yet.
     prepared: Vec<Option<String>>,
 }
 
 impl Prefilter {
-    /// Returns the OIDs of those `tables` that certainly have no new rows: none from a transaction that their stored progress lacks.
+    /// Returns the OIDs of those `tables` that certainly have no new rows: none from a transaction
+    /// that their stored progress lacks.
     ///
-    /// The result is empty behind a pooler. It is also empty for so few tables that the caller can test them all with one ordinary
-    /// statement.
+    /// The result is empty behind a pooler. It is also empty for so few tables that the caller can
+    /// test them all with one ordinary statement.
     pub(super) async fn idle_tables(
         &mut self,
         session: &SqlSession,
@@ -51,7 +56,8 @@ impl Prefilter {
             return Ok(idle);
         }
 
-        // The list never shrinks, because the server keeps the statements of chunks that are no longer used.
+        // The list never shrinks, because the server keeps the statements of chunks that are no
+        // longer used.
         let chunk_count = tables.len().div_ceil(TABLES_PER_STATEMENT);
         if self.prepared.len() < chunk_count {
             self.prepared.resize(chunk_count, None);
@@ -81,7 +87,8 @@ impl Prefilter {
         Ok(idle)
     }
 
-    /// Whether there is no pooler. The first call finds out by connecting with `may_be_pooled: false`, which fails behind a pooler.
+    /// Whether there is no pooler. The first call finds out by connecting with `may_be_pooled:
+    /// false`, which fails behind a pooler.
     async fn is_direct(&mut self, polling: &PollingSetup) -> bool {
         if self.is_direct.is_none() {
             let direct = Settings { may_be_pooled: false, ..polling.settings.clone() };
@@ -92,8 +99,8 @@ impl Prefilter {
     }
 }
 
-/// Runs the statement `name`, and returns the OIDs of the idle `tables`. `prepared` is the query that is currently
-/// prepared under that name. It is replaced if the tables have changed.
+/// Runs the statement `name`, and returns the OIDs of the idle `tables`. `prepared` is the query
+/// that is currently prepared under that name. It is replaced if the tables have changed.
 async fn find_idle_in_chunk(
     session: &SqlSession,
     name: &str,
@@ -101,7 +108,8 @@ async fn find_idle_in_chunk(
     state: &State,
     tables: &[&Table],
 ) -> Result<Vec<u32>, Failure> {
-    // This expression yields the OID if the name still refers to the table, and no row is from transaction `$1` or later.
+    // This expression yields the OID if the name still refers to the table, and no row is from
+    // transaction `$1` or later.
     let oid_if_idle = |table: &&Table| {
         let (xid, _order_column) = table.xid_and_order_sql()?;
         let name = table.name.sql();
@@ -127,8 +135,9 @@ async fn find_idle_in_chunk(
         *prepared = Some(query);
     }
 
-    // Each table's progress is the snapshot up to which it was read. The transactions that were running in that snapshot may have
-    // committed rows since, so the search starts at the oldest `xmin` of those snapshots.
+    // Each table's progress is the snapshot up to which it was read. The transactions that were
+    // running in that snapshot may have committed rows since, so the search starts at the
+    // oldest `xmin` of those snapshots.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
     let rows = session

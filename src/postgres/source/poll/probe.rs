@@ -1,4 +1,5 @@
-//! Tests many tables for matching rows with few statements, so that the poller and the backlog count can skip idle tables. Each such statement is a *table probe*.
+//! Tests many tables for matching rows with few statements, so that the poller and the backlog
+//! count can skip idle tables. Each such statement is a *table probe*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +9,12 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
-/// How many tables one statement tests. The number is limited because each table takes several locks.
+/// How many tables one statement tests. The number is limited because each table takes several
+/// locks.
 pub(super) const TABLES_PER_STATEMENT: usize = 50;
 
-/// Returns, by table OID, whether each table has a row that meets its SQL condition. A table is missing from the result if
-/// it could not be read.
+/// Returns, by table OID, whether each table has a row that meets its SQL condition. A table is
+/// missing from the result if it could not be read.
 pub(super) async fn probe_for_rows(
     session: &SqlSession,
     tables: &[(&Table, String)],
@@ -41,7 +43,8 @@ pub(super) async fn probe_for_rows(
                 }
             }
             Err(failure) if !is_table_specific(&failure) => return Err(failure),
-            // One of the tables caused the failure, for example with a lock, so test them one by one.
+            // One of the tables caused the failure, for example with a lock, so test them one by
+            // one.
             Err(_) if chunk.len() > 1 => chunks.extend(chunk.chunks(1)),
             Err(_) => {}
         }

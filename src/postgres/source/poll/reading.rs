@@ -1,14 +1,18 @@
-//! Runs the poller's [`Round`]: selects the tables that may have new rows, reads their pages and records the progress.
+//! Runs the poller's [`Round`]: selects the tables that may have new rows, reads their pages and
+//! records the progress.
 //!
-//! A round takes a snapshot, `to`, and reads each table in one of two ways: the rows whose transaction is new in that
-//! snapshot, or the rows whose status column is not set. The progress that the tables share advances to the snapshot only
-//! after every table has been read or pinned. A table whose reads fail is suspended, which pins it.
-//! It *rejoins* the shared progress once it has caught up.
+//! A round takes a snapshot, `to`, and reads each table in one of two ways: the rows whose
+//! transaction is new in that snapshot, or the rows whose status column is not set. The progress
+//! that the tables share advances to the snapshot only after every table has been read or pinned. A
+//! table whose reads fail is suspended, which pins it. It *rejoins* the shared progress once it has
+//! caught up.
 //!
-//! A table's `entry` in the state has its pin and, in `mark`, the status column by which it was last polled.
+//! A table's `entry` in the state has its pin and, in `mark`, the status column by which it was
+//! last polled.
 //!
-//! `owner.holder.server_run` identifies the running server on which this session began. Its SQL `condition` becomes false after a
-//! restart or failover, and `require_same` and `verify` then fail.
+//! `owner.holder.server_run` identifies the running server on which this session began. Its SQL
+//! `condition` becomes false after a restart or failover, and `require_same` and `verify` then
+//! fail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +40,8 @@ impl Poller {
     /// Begins a round, reads its next page, or ends it. Returns `false` when the round has ended.
     pub(super) async fn advance_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
-            // All tables are read. Record which partitions were read with them, so that one which is detached later keeps its progress.
+            // All tables are read. Record which partitions were read with them, so that one which
+            // is detached later keeps its progress.
             self.record_partitions(session).await?;
         }
         let Some(mut round) = self.round.take() else { return self.begin_round(session).await };
@@ -49,10 +54,12 @@ impl Poller {
         match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
             Some(table) => {
                 let page = self.read_page(session, &mut round, &table).await;
-                // A failure that concerns only this table normally becomes `Ok` here, and the table is retried or suspended.
+                // A failure that concerns only this table normally becomes `Ok` here, and the table
+                // is retried or suspended.
                 read = self.handle_read_result(&table, page);
             }
-            // The table is gone, suspended or awaiting a backfill. In the last two cases it is pinned, so skipping it loses no row.
+            // The table is gone, suspended or awaiting a backfill. In the last two cases it is
+            // pinned, so skipping it loses no row.
             None => round.next_table(),
         }
         self.round = Some(round);
@@ -64,13 +71,15 @@ impl Poller {
         !self.is_suspended(table) && !self.needs_backfill(table)
     }
 
-    /// Whether the table awaits a backfill. One that is polled by its status column does not, as that finds every unprocessed row.
+    /// Whether the table awaits a backfill. One that is polled by its status column does not, as
+    /// that finds every unprocessed row.
     pub(super) fn needs_backfill(&self, table: &Table) -> bool {
         self.plan_for(table).will_backfill()
             && matches!(self.polling_status_column(table), Ok(None))
     }
 
-    /// Takes the snapshot of a new round and selects its tables. It always returns `true`, because the round continues.
+    /// Takes the snapshot of a new round and selects its tables. It always returns `true`, because
+    /// the round continues.
     async fn begin_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
         let owner = &self.feed.ledger.owner;
@@ -85,8 +94,10 @@ impl Poller {
 
         // There may be rows to read in three cases:
         // - This is the session's first round.
-        // - The ledger has deliberately left rows unmarked so that they are read again, which raises `reread_count`.
-        // - A transaction other than the relay's own has ended since the snapshot of the shared progress.
+        // - The ledger has deliberately left rows unmarked so that they are read again, which
+        //   raises `reread_count`.
+        // - A transaction other than the relay's own has ended since the snapshot of the shared
+        //   progress.
         let reread_count = self.feed.ledger.reread_count;
         let may_have_new_rows = !self.has_polled
             || reread_count != self.seen_reread_count
@@ -97,7 +108,8 @@ impl Poller {
         if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
             self.refresh_catalog(session).await?;
         }
-        // From time to time, look for rows that polling misses, for example because their transaction ID column is NULL.
+        // From time to time, look for rows that polling misses, for example because their
+        // transaction ID column is NULL.
         self.search_unpollable_rows(session, may_have_new_rows).await?;
 
         let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
@@ -120,8 +132,9 @@ impl Poller {
 
         let state = &self.feed.ledger.state;
         let tables = &self.catalog.tables;
-        // This returns an SQL condition for a table's new rows. It returns `None` if the round must visit the table anyway: it
-        // is pinned, has processed rows that are still to be marked, or its status column has changed.
+        // This returns an SQL condition for a table's new rows. It returns `None` if the round must
+        // visit the table anyway: it is pinned, has processed rows that are still to be
+        // marked, or its status column has changed.
         let condition = |table: &Table| {
             let entry = state
                 .entry(table.oid)
@@ -136,13 +149,15 @@ impl Poller {
             }
         };
         let mut probed: Vec<(&Table, String)> = Vec::new();
-        // A table probe tests these conditions for many tables. With a single table, it would save no statement.
+        // A table probe tests these conditions for many tables. With a single table, it would save
+        // no statement.
         if tables.len() > 1 {
             probed.extend(tables.values().filter_map(|table| Some((&**table, condition(table)?))));
         }
 
-        // Before the probe, `prefilter` finds tables without new rows more cheaply, because its prepared statements need no planning.
-        // It supports only tables that are polled by transaction.
+        // Before the probe, `prefilter` finds tables without new rows more cheaply, because its
+        // prepared statements need no planning. It supports only tables that are polled by
+        // transaction.
         let by_xid = Vec::from_iter(
             probed
                 .iter()
@@ -154,7 +169,8 @@ impl Poller {
         let mut has_rows = probe_for_rows(session, &probed).await?;
         has_rows.extend(idle.into_iter().map(|oid| (oid, false)));
 
-        // The results are valid only if the server has not restarted or failed over since the snapshot.
+        // The results are valid only if the server has not restarted or failed over since the
+        // snapshot.
         if !has_rows.is_empty() {
             self.feed.ledger.owner.holder.server_run.verify(session).await?;
         }
@@ -164,13 +180,14 @@ impl Poller {
 
     /// Records that the shared progress advances to the round's snapshot.
     fn end_round(&mut self, Round { to, snapshot_time: at, has_events, began, .. }: Round) {
-        // Backfills get as much time as this round took. With only one page per round, the backfills of many small tables
-        // would each wait for a whole round.
+        // Backfills get as much time as this round took. With only one page per round, the
+        // backfills of many small tables would each wait for a whole round.
         let time_slice =
             began.map_or(Duration::ZERO, |began| began.elapsed().min(MAX_BACKFILL_TIME_SLICE));
         self.backfills.start_time_slice(time_slice);
 
-        // A round that was resumed from an earlier session has no snapshot time, and has not visited every table in this one.
+        // A round that was resumed from an earlier session has no snapshot time, and has not
+        // visited every table in this one.
         let is_full_round = at.is_some();
         if is_full_round {
             self.close_replacements(to.xmax);
@@ -197,8 +214,9 @@ impl Poller {
         }
     }
 
-    /// Records which tables that are polled by a status column have caught up with a replaced column, in a round that began when the
-    /// server's next transaction ID was `next_xid`. Other tables need no such record, because their progress shows it.
+    /// Records which tables that are polled by a status column have caught up with a replaced
+    /// column, in a round that began when the server's next transaction ID was `next_xid`.
+    /// Other tables need no such record, because their progress shows it.
     fn close_replacements(&mut self, next_xid: u64) {
         let ledger = &mut self.feed.ledger;
         for table in self.catalog.tables.values() {
@@ -215,7 +233,8 @@ impl Poller {
         }
     }
 
-    /// Reads and sends the next page of the round's current table, and moves on to the next table after its last page.
+    /// Reads and sends the next page of the round's current table, and moves on to the next table
+    /// after its last page.
     async fn read_page(
         &mut self,
         session: &SqlSession,
@@ -239,8 +258,9 @@ impl Poller {
             return Ok(());
         }
         if let Some(status_column) = &status_column {
-            // Mark the rows that must not be sent: those that an operator has excluded from a backfill, and those that were
-            // locked when polling switched to the status column.
+            // Mark the rows that must not be sent: those that an operator has excluded from a
+            // backfill, and those that were locked when polling switched to the status
+            // column.
             self.mark_excluded(session, table, status_column).await?;
             self.mark_formerly_locked(session, table, status_column).await?;
         }
@@ -248,15 +268,18 @@ impl Poller {
         // This waits for room in the window, and returns how large the page may be.
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        // An unfinished read by transaction continues with its own snapshot, after the last value of the table's order column that it has read. `round.listed_rows` caches the list of its next rows.
+        // An unfinished read by transaction continues with its own snapshot, after the last value
+        // of the table's order column that it has read. `round.listed_rows` caches the list of its
+        // next rows.
         let (to, after) = match self.tables.cursor(oid) {
             Some(ReadCursor::Round(to, after)) if status_column.is_none() => {
                 (to.clone(), Some(*after))
             }
             _ => (round.to.clone(), None),
         };
-        // `NewRows::until` builds the query by transaction, or gives `None` if the table lacks the columns for it. The code `CHANGED` then
-        // reports that the table's definition has changed. From here on, `after` is where the next page starts, or `None` at the end.
+        // `NewRows::until` builds the query by transaction, or gives `None` if the table lacks the
+        // columns for it. The code `CHANGED` then reports that the table's definition has
+        // changed. From here on, `after` is where the next page starts, or `None` at the end.
         let (page, after) = match (&status_column, NewRows::until(&to, table, &ledger.state)) {
             (None, Some(rows)) => {
                 rows.page(
@@ -277,7 +300,8 @@ impl Poller {
             }
             (Some(_), _) => {
                 let page = self.read_unmarked_page(session, table, limits).await?;
-                // This kind of read needs no cursor, so 0 is a placeholder which only says that more pages follow.
+                // This kind of read needs no cursor, so 0 is a placeholder which only says that
+                // more pages follow.
                 let after = page.continues_after(limits).map(|_| 0);
                 (page, after)
             }
@@ -293,8 +317,9 @@ impl Poller {
         let next = after.map(|after| ReadCursor::Round(to.clone(), after));
         self.tables.entry(oid).on_page_sent(next);
 
-        // A table that was suspended in the middle of an earlier round has just read a page of that round. After the last such page,
-        // its own progress advances to the earlier snapshot. It remains the current table, and is next read up to this round's snapshot.
+        // A table that was suspended in the middle of an earlier round has just read a page of that
+        // round. After the last such page, its own progress advances to the earlier
+        // snapshot. It remains the current table, and is next read up to this round's snapshot.
         if to != round.to {
             if after.is_none() {
                 round.listed_rows = RowPlaces::default();
@@ -302,8 +327,9 @@ impl Poller {
                 self.feed.ledger.record(move |state| {
                     state.edit_entry(oid, |entry| {
                         entry.progress = entry.progress.max(&read);
-                        // A partition in `entry.partitions` inherits the table's progress when it is detached. The interrupted read
-                        // may have missed a partition, so none may inherit this progress.
+                        // A partition in `entry.partitions` inherits the table's progress when it
+                        // is detached. The interrupted read may have missed
+                        // a partition, so none may inherit this progress.
                         entry.partitions.clear();
                     });
                 });
@@ -316,7 +342,8 @@ impl Poller {
         if has_rows || rejoins {
             self.feed.ledger.record(move |state| {
                 if rejoins {
-                    // A read by status column does not prove that the snapshot's rows were read, so it records an empty snapshot.
+                    // A read by status column does not prove that the snapshot's rows were read, so
+                    // it records an empty snapshot.
                     let snapshot = if status_column.is_some() {
                         PgSnapshot::default()
                     } else {
@@ -333,7 +360,8 @@ impl Poller {
         Ok(())
     }
 
-    /// Reads a page of the rows whose status column is not set, except those that are in flight or wait to be marked.
+    /// Reads a page of the rows whose status column is not set, except those that are in flight or
+    /// wait to be marked.
     async fn read_unmarked_page(
         &self,
         session: &SqlSession,
@@ -351,7 +379,8 @@ impl Poller {
             .code(LOCK_NOT_AVAILABLE));
         }
 
-        // The window function sorts and numbers the rows. `identity` is an expression that identifies a row.
+        // The window function sorts and numbers the rows. `identity` is an expression that
+        // identifies a row.
         let rows = format!(
             "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
             select_rows_sql(
@@ -366,8 +395,9 @@ impl Poller {
             text_array(ledger.in_flight(table.oid)),
             limits.rows
         );
-        // The planner may not use a bitmap scan. It may still sort, because sorting the unmarked rows can be cheaper than scanning an
-        // ordered index that also has all delivered rows.
+        // The planner may not use a bitmap scan. It may still sort, because sorting the unmarked
+        // rows can be cheaper than scanning an ordered index that also has all delivered
+        // rows.
         let statement_limits = Limits::PAGE.with(QuerySetting::NoBitmapScan);
         let caught_up_xid = ledger.state.caught_up_xid(table);
         PageQuery { statement_limits, caught_up_xid, ..PageQuery::new(rows) }

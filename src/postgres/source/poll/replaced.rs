@@ -1,10 +1,12 @@
-//! Drains a table that a migration has renamed aside, before the poller reads the *successor* that has taken its name.
+//! Drains a table that a migration has renamed aside, before the poller reads the *successor* that
+//! has taken its name.
 //!
-//! The replaced table joins the poller's catalog, and is read like any other. Its events keep the former name, so they share their routes,
-//! ordering keys and parked queues with the successor's. The successor is new, and therefore pinned, so leaving it unread loses no row.
+//! The replaced table joins the poller's catalog, and is read like any other. Its events keep the
+//! former name, so they share their routes, ordering keys and parked queues with the successor's.
+//! The successor is new, and therefore pinned, so leaving it unread loses no row.
 //!
-//! If the replaced table's new name is configured too, it stays an outbox under that name, and may never run out of rows. Its successor
-//! then waits only until one polling round of it is settled.
+//! If the replaced table's new name is configured too, it stays an outbox under that name, and may
+//! never run out of rows. Its successor then waits only until one polling round of it is settled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +28,8 @@ use crate::primitives::failure::Failure;
 pub(super) struct ReplacedTables(BTreeMap<TableName, Arc<Table>>);
 
 impl ReplacedTables {
-    /// Finds the tables to drain. Of several that have had the same name, it takes only the oldest, which has the lowest OID.
+    /// Finds the tables to drain. Of several that have had the same name, it takes only the oldest,
+    /// which has the lowest OID.
     pub(super) async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -59,7 +62,8 @@ impl ReplacedTables {
         self.0.contains_key(&table.name)
     }
 
-    /// If the table `oid` is being drained, extends the fix of `failure` to say that its successor is waiting, and how to release it.
+    /// If the table `oid` is being drained, extends the fix of `failure` to say that its successor
+    /// is waiting, and how to release it.
     pub(super) fn extend_fix(&self, oid: u32, failure: Failure) -> Failure {
         let Some((former_name, table)) = self.0.iter().find(|(_, table)| table.oid == oid) else {
             return failure;
@@ -78,14 +82,16 @@ impl Poller {
     /// Whether `table` must not be read yet, because the table that it has replaced comes first.
     pub(super) fn awaits_predecessor(&self, table: &Table) -> bool {
         let ledger = &self.feed.ledger;
-        // The events of two configured tables have different ordering keys, so it is not enough to dispatch them in order. A release
-        // therefore counts only once it is stored, which proves that the earlier events are settled.
+        // The events of two configured tables have different ordering keys, so it is not enough to
+        // dispatch them in order. A release therefore counts only once it is stored, which
+        // proves that the earlier events are settled.
         self.replaced.holds_back(table)
             || self.configured_predecessor(&ledger.state, table).is_some()
             || self.configured_predecessor(ledger.owner.state(), table).is_some()
     }
 
-    /// Returns the OID of the table that `table` has replaced, if that is polled under its new name.
+    /// Returns the OID of the table that `table` has replaced, if that is polled under its new
+    /// name.
     fn configured_predecessor(&self, state: &State, table: &Table) -> Option<u32> {
         let oid = state.predecessor_of(table.oid)?;
         let is_polling = self.polling.source.mode == SourceMode::Table
@@ -94,8 +100,9 @@ impl Poller {
         (is_polling && is_configured).then_some(oid)
     }
 
-    /// Releases the successors of the configured tables that this session has polled. The rename of a configured table starts a new
-    /// session, so its rounds see every row that was written under the former name.
+    /// Releases the successors of the configured tables that this session has polled. The rename of
+    /// a configured table starts a new session, so its rounds see every row that was written
+    /// under the former name.
     fn release_successors_of_configured_tables(&mut self) {
         let ledger = &self.feed.ledger;
         let has_caught_up = |oid: u32| self.has_polled && ledger.was_read_to_end(oid);
@@ -111,8 +118,9 @@ impl Poller {
         }
     }
 
-    /// Releases the successors of the replaced tables that have no rows left to send. With polling by status column, a row counts
-    /// as unsent until it is marked. The ledger stores the release only once the table's events are settled.
+    /// Releases the successors of the replaced tables that have no rows left to send. With polling
+    /// by status column, a row counts as unsent until it is marked. The ledger stores the
+    /// release only once the table's events are settled.
     pub(super) async fn release_successors(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.release_successors_of_configured_tables();
 
@@ -127,7 +135,8 @@ impl Poller {
         for (table, condition) in &probed {
             let oid = table.oid;
             if has_rows.get(&oid) == Some(&false) {
-                // The probe proves nothing if a migration has reassigned the names in its condition.
+                // The probe proves nothing if a migration has reassigned the names in its
+                // condition.
                 let sql = format!("SELECT WHERE {}", table.has_lost_names_sql(condition));
                 if session.has_rows("checking for new rows", Limits::LOOKUP, &sql).await? {
                     self.must_refresh_catalog = true;
@@ -142,7 +151,8 @@ impl Poller {
     }
 }
 
-/// Describes `table` with the settings and routes of `former_name`. Its events get that name, whereas SQL uses the current one.
+/// Describes `table` with the settings and routes of `former_name`. Its events get that name,
+/// whereas SQL uses the current one.
 async fn describe_as(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -154,7 +164,8 @@ async fn describe_as(
         table: table.name.table.clone(),
         ..source.table(&former_name.schema, &former_name.table).unwrap_or_default()
     };
-    // The routes decide which columns the table needs, so those of the former name must apply to the current one.
+    // The routes decide which columns the table needs, so those of the former name must apply to
+    // the current one.
     let qualified_name = former_name.to_string();
     let routes = source.routes.iter().filter(|route| route.matches_table(&qualified_name));
     let routes = routes.cloned().map(|mut route| {
@@ -168,7 +179,8 @@ async fn describe_as(
         return Err(Failure::transient(format!("table `{}` was renamed or dropped", table.name)));
     };
     let mut described = Arc::unwrap_or_clone(found);
-    // The configuration does not name this table, so a failed read suspends it instead of halting the relay.
+    // The configuration does not name this table, so a failed read suspends it instead of halting
+    // the relay.
     described.is_named = false;
     let shape = Arc::make_mut(&mut described.shape);
     shape.schema.clone_from(&former_name.schema);

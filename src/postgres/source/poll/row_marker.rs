@@ -1,12 +1,15 @@
-//! Sets the status column of processed rows while the relay reads the WAL, for users whose jobs or alerts rely on it.
+//! Sets the status column of processed rows while the relay reads the WAL, for users whose jobs or
+//! alerts rely on it.
 //!
-//! The stored state says which rows are processed, so the task keeps no list of events, and catches up after a crash.
-//! The row of a parked event is marked once that event is delivered. No confirmation waits for any of this.
+//! The stored state says which rows are processed, so the task keeps no list of events, and catches
+//! up after a crash. The row of a parked event is marked once that event is delivered. No
+//! confirmation waits for any of this.
 //!
-//! The configuration gives a status column two values, `unsent` and `sent`. *Leftovers* are rows that had some other status, such as
-//! `RETRY`, when the relay first saw the column. The relay does not send them, but its progress counts them as processed. If the
-//! application *resets* such a row to `unsent`, marking it would falsely say that it was sent. The rows of a table are therefore marked
-//! only once the stored state records its leftovers.
+//! The configuration gives a status column two values, `unsent` and `sent`. *Leftovers* are rows
+//! that had some other status, such as `RETRY`, when the relay first saw the column. The relay does
+//! not send them, but its progress counts them as processed. If the application *resets* such a row
+//! to `unsent`, marking it would falsely say that it was sent. The rows of a table are therefore
+//! marked only once the stored state records its leftovers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +70,8 @@ impl RowMarker {
         })
     }
 
-    /// Runs until it is dropped. `rows_processed` is notified when more rows may have become processed.
+    /// Runs until it is dropped. `rows_processed` is notified when more rows may have become
+    /// processed.
     pub async fn run(mut self, rows_processed: Arc<Notify>) {
         let mut connection = self.connector.session("marks");
         loop {
@@ -95,7 +99,8 @@ impl RowMarker {
         let mut catalog = Catalog::read(session, &self.source, Vec::new()).await?;
         loop {
             let (session, generation) = connection.get_with_generation().await?;
-            // The generation changes with each new connection, which may have reached another server.
+            // The generation changes with each new connection, which may have reached another
+            // server.
             if generation != catalog_generation || catalog.is_stale(session, &self.source).await? {
                 catalog = Catalog::read(session, &self.source, Vec::new()).await?;
                 catalog_generation = generation;
@@ -105,8 +110,9 @@ impl RowMarker {
             if self.record_leftovers(session, &catalog, &relays).await? {
                 relays = StoredState::all(session).await?;
             }
-            // `mark` is the setting that configures a status column. `lacks_leftovers` means that the state does not record the table's
-            // leftovers yet, in which case its rows must not be marked.
+            // `mark` is the setting that configures a status column. `lacks_leftovers` means that
+            // the state does not record the table's leftovers yet, in which case its
+            // rows must not be marked.
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
                 if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
                 {
@@ -129,8 +135,9 @@ impl RowMarker {
             .and_then(StoredState::current_state)
     }
 
-    /// Records the [`Leftovers`] that the state lacks, and returns whether it wrote the state. `init` normally records them,
-    /// but not if it only printed an SQL script, or if the status column was configured later.
+    /// Records the [`Leftovers`] that the state lacks, and returns whether it wrote the state.
+    /// `init` normally records them, but not if it only printed an SQL script, or if the status
+    /// column was configured later.
     async fn record_leftovers(
         &mut self,
         session: &SqlSession,
@@ -154,7 +161,8 @@ impl RowMarker {
         let record = |state: &mut State| {
             for (table, leftovers) in found {
                 state.edit_entry(table.oid, |entry| {
-                    // An earlier record is useless if the table has lost the column by which that record identifies its rows.
+                    // An earlier record is useless if the table has lost the column by which that
+                    // record identifies its rows.
                     entry.leftovers.retain(|earlier| earlier.applies_to(table));
                     leftovers.add_to(&mut entry.leftovers);
                 });
@@ -194,8 +202,8 @@ impl RowMarker {
             return Err(conflict);
         }
 
-        // Select this relay's processed rows, except reset leftovers and the rows of parked events. `concat` converts the event ID to
-        // text, and a NULL to an empty string.
+        // Select this relay's processed rows, except reset leftovers and the rows of parked events.
+        // `concat` converts the event ID to text, and a NULL to an empty string.
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.processed_sql(table),
@@ -216,7 +224,8 @@ impl RowMarker {
                         mark_grant_sql(&table.name, &mark.column, &self.user)
                     )));
                 }
-                // After a full batch, more rows may follow. Sleep as long as it took, to leave half of the time to other clients.
+                // After a full batch, more rows may follow. Sleep as long as it took, to leave half
+                // of the time to other clients.
                 Ok(MAX_ROWS_PER_UPDATE) => sleep(began.elapsed()).await,
                 marked => return marked.map(drop),
             }

@@ -1,10 +1,12 @@
-//! Notices a smart shutdown, in which the server waits for its clients without telling them, and only refuses new ones.
+//! Notices a smart shutdown, in which the server waits for its clients without telling them, and
+//! only refuses new ones.
 //!
-//! Other tasks notice it when they renew their connection. The poller cannot, because one of its steps can last for hours:
-//! it may wait for room in the window, or for a long `poll_interval`. It therefore tests a separate login instead.
+//! Other tasks notice it when they renew their connection. The poller cannot, because one of its
+//! steps can last for hours: it may wait for room in the window, or for a long `poll_interval`. It
+//! therefore tests a separate login instead.
 //!
-//! The poller's own connection stays open meanwhile. After a shutdown is noticed, the poller can still use it to store its progress and
-//! to release its lease.
+//! The poller's own connection stays open meanwhile. After a shutdown is noticed, the poller can
+//! still use it to store its progress and to release its lease.
 
 use std::time::Duration;
 
@@ -13,8 +15,9 @@ use tokio::time::sleep;
 use crate::postgres::client::{CANNOT_CONNECT_NOW, Settings, connect};
 use crate::primitives::failure::Failure;
 
-/// Logs in once per `interval`, until the server refuses that because it is shutting down. Other failures, such as too many
-/// connections or a changed password, are ignored, because they do not affect the open connections.
+/// Logs in once per `interval`, until the server refuses that because it is shutting down. Other
+/// failures, such as too many connections or a changed password, are ignored, because they do not
+/// affect the open connections.
 pub(super) async fn wait_for_shutdown(
     settings: Settings,
     application_name: String,

@@ -32,7 +32,8 @@ impl Poller {
         let replaced = ReplacedTables::read(session, &source, &ledger.state, &catalog).await?;
         catalog.tables.extend(replaced.tables().map(|table| (table.oid, Arc::clone(table))));
         let catalog = Arc::new(catalog);
-        // Fail if a table that is configured by name is missing, or if a column that assigns rows to shards has changed.
+        // Fail if a table that is configured by name is missing, or if a column that assigns rows
+        // to shards has changed.
         catalog.require_named(&source)?;
         shards::verify_keys(&ledger.state, &catalog)?;
         if source.mode == SourceMode::Table {
@@ -44,13 +45,15 @@ impl Poller {
             self.catalog.tables.get(&table.oid).is_some_and(|before| before.name != table.name)
         };
         if replaced.tables().any(was_just_replaced) {
-            // The rows in flight can no longer be marked under the table's former name. A new session reads them again, in order.
+            // The rows in flight can no longer be marked under the table's former name. A new
+            // session reads them again, in order.
             self.must_reopen = true;
         } else if catalog.has_changed_columns_since(&self.catalog) {
             ledger.follow_renamed_columns(&catalog);
             self.must_reopen = true;
         }
-        // Rows that wait to be marked cannot be found again if their table was renamed or now identifies rows differently.
+        // Rows that wait to be marked cannot be found again if their table was renamed or now
+        // identifies rows differently.
         ledger.mark_queue.retain(|rows| {
             let current = catalog.tables.get(&rows.table.oid);
             current.is_some_and(|current| {
@@ -59,13 +62,15 @@ impl Poller {
             })
         });
 
-        // Apply the new catalog to a copy of the state, to see what it changes. `reconcile` adds, removes and pins tables.
+        // Apply the new catalog to a copy of the state, to see what it changes. `reconcile` adds,
+        // removes and pins tables.
         let mut observed = ledger.state.clone();
         observed.reconcile(&source, &catalog);
         self.tables.forget_removed(&observed, &catalog);
 
-        // A table's identity column (`order`), transaction ID column and pin determine which rows a read returns, and in which order.
-        // If one of them changes, the cursor of an unfinished read no longer says which rows are left.
+        // A table's identity column (`order`), transaction ID column and pin determine which rows a
+        // read returns, and in which order. If one of them changes, the cursor of an
+        // unfinished read no longer says which rows are left.
         let has_changed = |oid: u32| {
             let read_settings = |state: &State| {
                 state.entry(oid).map(|entry| (entry.order, entry.xid_column, entry.pin.clone()))
@@ -92,13 +97,15 @@ impl Poller {
             ledger.record(move |state| state.reconcile(&source, &catalog));
         }
         for oid in new_backfills {
-            // A backfill omits the rows whose events are already parked. Discard the cached list of those events, which may be outdated.
+            // A backfill omits the rows whose events are already parked. Discard the cached list of
+            // those events, which may be outdated.
             self.tables.entry(oid).expect_backfill();
         }
         Ok(())
     }
 
-    /// Returns the table's plan according to the ledger's state, which includes the changes that are not stored yet.
+    /// Returns the table's plan according to the ledger's state, which includes the changes that
+    /// are not stored yet.
     pub(super) fn plan_for(&self, table: &Table) -> TablePlan<'_> {
         self.feed.ledger.state.plan_for(&self.polling.source, &self.catalog, table)
     }
@@ -111,14 +118,16 @@ impl Poller {
             .filter(|table| self.feed.ledger.state.pin_of(table.oid).is_some())
     }
 
-    /// Whether the table waits for the retry of a failed read, or for the rows of a table that it has replaced.
+    /// Whether the table waits for the retry of a failed read, or for the rows of a table that it
+    /// has replaced.
     pub(super) fn is_suspended(&self, table: &Table) -> bool {
         !self.tables.is_readable(table.oid, Instant::now()) || self.awaits_predecessor(table)
     }
 
-    /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay that is
-    /// configured to poll chooses by the table's columns. A relay in WAL mode polls only temporarily, until its slot exists, so it keeps
-    /// the choice that its state records. Fails if the table's columns are unsuitable.
+    /// Returns the status column by which to poll the table, or `None` to poll it by transaction
+    /// ID. A relay that is configured to poll chooses by the table's columns. A relay in WAL
+    /// mode polls only temporarily, until its slot exists, so it keeps the choice that its
+    /// state records. Fails if the table's columns are unsuitable.
     pub(super) fn polling_status_column(
         &self,
         table: &Table,
@@ -129,15 +138,17 @@ impl Poller {
                 .check_shape()
                 .map(|()| self.feed.ledger.state.polled_status_column(table).cloned()),
         };
-        // The error code `CHANGED` says that the table no longer matches its description. `handle_read_result` then treats the failure
-        // as the table's, rather than the connection's.
+        // The error code `CHANGED` says that the table no longer matches its description.
+        // `handle_read_result` then treats the failure as the table's, rather than the
+        // connection's.
         wanted.map_err(
             |failure| if failure.error_code().is_some() { failure } else { failure.code(CHANGED) },
         )
     }
 
-    /// Handles the result of a read. After a first failure the table is described again and retried immediately; after
-    /// another, it is suspended. A lasting failure of a table that is configured by name halts the relay.
+    /// Handles the result of a read. After a first failure the table is described again and retried
+    /// immediately; after another, it is suspended. A lasting failure of a table that is
+    /// configured by name halts the relay.
     pub(super) fn handle_read_result(
         &mut self,
         table: &Table,
@@ -193,7 +204,8 @@ impl Poller {
             } else {
                 "polling is suspended"
             };
-            // With `Repair::Poll`, ordinary polling removes the pin once it has caught up, and no backfill is needed.
+            // With `Repair::Poll`, ordinary polling removes the pin once it has caught up, and no
+            // backfill is needed.
             self.pin(table.oid, Repair::Poll, reason);
         }
         // A stored error makes the gap one that needs an operator. A backfill and the creation of a
@@ -206,28 +218,32 @@ impl Poller {
         Ok(())
     }
 
-    /// Adds the fix for an exceeded resource limit, an invalid stored row condition, or missing privileges.
+    /// Adds the fix for an exceeded resource limit, an invalid stored row condition, or missing
+    /// privileges.
     fn with_fix(&self, table: &Table, failure: Failure) -> Failure {
         if failure.error_code() == Some(LIMIT_EXCEEDED) {
             failure.fix(
                 "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
             )
         } else if table.may_select() {
-            // The role may read the table. But the read also uses SQL conditions from the stored state, such as a row filter, and those may
-            // refer to a column that no longer exists. This adds a fix if that is the error.
+            // The role may read the table. But the read also uses SQL conditions from the stored
+            // state, such as a row filter, and those may refer to a column that no
+            // longer exists. This adds a fix if that is the error.
             self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
             failure.fix(table.polling_fix(&self.polling.settings.user))
         }
     }
 
-    /// Pins the table. `repair` says which kind of read removes the pin, and `reason` is shown to operators.
+    /// Pins the table. `repair` says which kind of read removes the pin, and `reason` is shown to
+    /// operators.
     pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
         self.tables.entry(oid).on_pinned(repair);
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
-    /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same message and fix.
+    /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same
+    /// message and fix.
     pub(super) fn record_pin_error(&mut self, oid: u32, failure: &Failure) {
         let failure = self.replaced.extend_fix(oid, failure.clone());
         let state = &self.feed.ledger.state;
@@ -239,8 +255,9 @@ impl Poller {
 
     /// Returns a recurring failure that stops all delivery, or the marking of delivered rows.
     pub(super) fn blocking_failure(&self) -> Option<Failure> {
-        // A relay with a slot interrupts its stream for a backfill, so one failing table stops everything. A polling relay is stopped
-        // only if all tables fail, or wait for a replaced table that does.
+        // A relay with a slot interrupts its stream for a backfill, so one failing table stops
+        // everything. A polling relay is stopped only if all tables fail, or wait for a
+        // replaced table that does.
         let waiting_count =
             self.pinned_tables().filter(|table| self.awaits_predecessor(table)).count();
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot

@@ -1,7 +1,9 @@
-//! Wakes the poller as soon as a row is committed, if `init --notify` has created the triggers that send a `NOTIFY`.
+//! Wakes the poller as soon as a row is committed, if `init --notify` has created the triggers that
+//! send a `NOTIFY`.
 //!
-//! A notification only ends a pause. The poller still finds the rows with a query, so a lost notification loses no event.
-//! The listening connection closes when the poller ends, which it does in a [smart shutdown](super::shutdown).
+//! A notification only ends a pause. The poller still finds the rows with a query, so a lost
+//! notification loses no event. The listening connection closes when the poller ends, which it does
+//! in a [smart shutdown](super::shutdown).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +37,8 @@ WHERE trigger.tgname = $1::text::name
   AND home.nspname = 'pgoutbox'
 ORDER BY 1, 2";
 
-/// The name of the triggers that notify one relay of new rows, which is also the name of their channel.
+/// The name of the triggers that notify one relay of new rows, which is also the name of their
+/// channel.
 #[derive(Clone, Debug)]
 pub struct WakeupTrigger(String);
 
@@ -43,7 +46,8 @@ impl WakeupTrigger {
     /// Returns the trigger of the relay `name`, or the one that all shards of the set `name` share.
     pub fn of(name: &str) -> Self {
         let mut trigger = format!("pgoutbox_{name}");
-        // Identifiers have at most 63 bytes. PostgreSQL would truncate the trigger's name itself, but not the channel's.
+        // Identifiers have at most 63 bytes. PostgreSQL would truncate the trigger's name itself,
+        // but not the channel's.
         trigger.truncate(63);
         Self(trigger)
     }
@@ -73,7 +77,8 @@ impl WakeupTrigger {
 /// The signal that ends the poller's pause, and the task that listens for notifications.
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
-    /// The listener notifies this, and so do the poller's other background tasks when they have a result.
+    /// The listener notifies this, and so do the poller's other background tasks when they have a
+    /// result.
     pub(super) signal: Arc<Notify>,
     /// Whether the listener is connected now.
     is_listening: Arc<AtomicBool>,
@@ -96,7 +101,8 @@ impl Wakeup {
         session: &SqlSession,
         polling: &PollingSetup,
     ) -> Result<(), Failure> {
-        // `set_name` is the configured `slot` without a shard's suffix, so an unsharded relay has one too.
+        // `set_name` is the configured `slot` without a shard's suffix, so an unsharded relay has
+        // one too.
         let trigger =
             WakeupTrigger::of(polling.source.sharding.set_name.as_deref().unwrap_or_default());
         let has_trigger = !trigger.tables(session).await?.is_empty();
@@ -126,13 +132,15 @@ impl Wakeup {
         self.is_listening.load(Ordering::Relaxed)
     }
 
-    /// Whether the trigger exists but the listener is not connected, so that notifications are lost.
+    /// Whether the trigger exists but the listener is not connected, so that notifications are
+    /// lost.
     pub(super) fn misses_notifications(&self) -> bool {
         self.listener.is_some() && !self.is_listening()
     }
 }
 
-/// Listens and reconnects with backoff. It returns only if a connection pooler makes listening impossible.
+/// Listens and reconnects with backoff. It returns only if a connection pooler makes listening
+/// impossible.
 async fn keep_listening(
     polling: PollingSetup,
     trigger: WakeupTrigger,

@@ -1,4 +1,5 @@
-//! Tracks the rows of one table that the preview must not show, because it has shown them already or they existed before it started.
+//! Tracks the rows of one table that the preview must not show, because it has shown them already
+//! or they existed before it started.
 //!
 //! A query by `xmin` finds every row version that a recent transaction wrote, and SQL cannot tell
 //! whether that was an `INSERT` or an `UPDATE`. So the preview remembers a digest of each row. To
@@ -8,12 +9,13 @@ use std::collections::BTreeSet;
 
 use foldhash::HashSet;
 
-/// How many of the newest rows stay above the floor. This margin is needed because a new row can have a lower rank than rows that were
-/// already shown, for example if its timestamp comes from the application's clock. Below the floor, that row would be missed.
+/// How many of the newest rows stay above the floor. This margin is needed because a new row can
+/// have a lower rank than rows that were already shown, for example if its timestamp comes from the
+/// application's clock. Below the floor, that row would be missed.
 pub(super) const ROWS_ABOVE_FLOOR: usize = 50_000;
 
-/// With more ranked rows than this, the floor rises at once to bound the memory. Normally it first waits for the open transactions,
-/// which could still commit a row below it.
+/// With more ranked rows than this, the floor rises at once to bound the memory. Normally it first
+/// waits for the open transactions, which could still commit a row below it.
 const MAX_RANKED_ROWS: usize = if cfg!(test) { 4 * ROWS_ABOVE_FLOOR } else { 2_000_000 };
 
 /// Identifies a row across updates.
@@ -125,7 +127,8 @@ mod tests {
         RowKey { rank: Some(rank), digest: rank }
     }
 
-    /// Returns over twice [`ROWS_ABOVE_FLOOR`] rows, which is enough for the floor to rise. All rank after [`LATE_ROW`].
+    /// Returns over twice [`ROWS_ABOVE_FLOOR`] rows, which is enough for the floor to rise. All
+    /// rank after [`LATE_ROW`].
     fn many_rows() -> KnownRows {
         let mut known = KnownRows::default();
         for rank in 2..120_000 {
@@ -137,7 +140,8 @@ mod tests {
     #[test]
     fn the_floor_waits_for_a_transaction_that_was_open() {
         let mut known = many_rows();
-        // The first call chooses a floor while the next transaction ID is 100, so that floor waits for all transactions before 100.
+        // The first call chooses a floor while the next transaction ID is 100, so that floor waits
+        // for all transactions before 100.
         let open_xid = 7;
         known.raise_floor(open_xid, 100);
         known.raise_floor(open_xid, 200);

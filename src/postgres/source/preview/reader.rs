@@ -1,7 +1,7 @@
 //! Runs the preview's rounds in a task.
 //!
-//! It pauses between rounds so that it uses less than a tenth of a server core, even where each round
-//! scans a large table.
+//! It pauses between rounds so that it uses less than a tenth of a server core, even where each
+//! round scans a large table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,11 +27,13 @@ use crate::primitives::window::{Window, WindowReservation};
 use crate::relay::source::{Batch, Change, Health};
 use crate::routing::Router;
 
-/// The pause after a round is this many times as long as its queries on the tables took, so they run for a twelfth of the time.
+/// The pause after a round is this many times as long as its queries on the tables took, so they
+/// run for a twelfth of the time.
 const PAUSE_PER_QUERY_TIME: u32 = 11;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The extra pause after a failure. It is fixed, because a failed query's duration may be a network timeout.
+/// The extra pause after a failure. It is fixed, because a failed query's duration may be a network
+/// timeout.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 const MAX_PAGE_ROWS: usize = 1000;
@@ -39,10 +41,12 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Reads the three fields of [`Transactions`], in order.
 ///
-/// The first column must change whenever a transaction ends. A standby server's snapshot does not list the running transactions, and so
-/// may stay the same, which is why the replay position is appended. A primary skips that call, because Aurora restricts WAL functions.
+/// The first column must change whenever a transaction ends. A standby server's snapshot does not
+/// list the running transactions, and so may stay the same, which is why the replay position is
+/// appended. A primary skips that call, because Aurora restricts WAL functions.
 ///
-/// `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that next ID.
+/// `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that
+/// next ID.
 const TRANSACTIONS_SQL: &str = "\
 SELECT concat(snapshot, ' ', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END),
        pg_snapshot_xmin(snapshot)::text::bigint,
@@ -61,7 +65,8 @@ struct WatchedTables {
     database_role: String,
     /// `None` if the catalog must be read before the next round.
     catalog: Option<Catalog>,
-    /// `by_oid` has every table that was created before this transaction ID. It is `None` until the catalog is first read.
+    /// `by_oid` has every table that was created before this transaction ID. It is `None` until
+    /// the catalog is first read.
     catalog_current_before_xid: Option<u64>,
     by_oid: BTreeMap<u32, WatchedTable>,
     /// The [`Transactions::signature`] before the last round, if that round showed every new row.
@@ -111,7 +116,8 @@ impl PreviewReader {
         Ok(Self { session, tables, output })
     }
 
-    /// Reads until a failure needs an operator. After a lost connection, it continues where it stopped.
+    /// Reads until a failure needs an operator. After a lost connection, it continues where it
+    /// stopped.
     pub(super) async fn run(mut self) -> Failure {
         self.output.report_start();
         loop {
@@ -165,8 +171,9 @@ impl WatchedTables {
         let mut is_caught_up = true;
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
-            // The preview remembers shown rows, so that an update does not show them again. `forget_old_rows` bounds that memory.
-            // `begin_round` then lists the new rows, and fetches their first page.
+            // The preview remembers shown rows, so that an update does not show them again.
+            // `forget_old_rows` bounds that memory. `begin_round` then lists the new
+            // rows, and fetches their first page.
             table.forget_old_rows(session, transactions.next_xid).await?;
             let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
@@ -201,9 +208,9 @@ impl WatchedTables {
         let tables = catalog.readable_tables(source)?;
         let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
 
-        // A table that newly matches a pattern, such as a new tenant's, can get its first rows before a
-        // round finds it. Show all rows that were written to it since the catalog was last read.
-        // `is_named` is false for a table that only a pattern selects.
+        // A table that newly matches a pattern, such as a new tenant's, can get its first rows
+        // before a round finds it. Show all rows that were written to it since the catalog
+        // was last read. `is_named` is false for a table that only a pattern selects.
         if let Some(xid) = self.catalog_current_before_xid {
             for table in tables
                 .iter()
@@ -217,7 +224,8 @@ impl WatchedTables {
         for table in tables {
             self.check_readable(&table)?;
             let oid = table.oid;
-            // Keep a table's remembered rows, unless its new description identifies rows differently.
+            // Keep a table's remembered rows, unless its new description identifies rows
+            // differently.
             let watched = self.by_oid.remove(&oid).and_then(|old| old.with_description(&table));
             let watched = match watched {
                 Some(watched) => watched,
@@ -257,7 +265,8 @@ impl WatchedTables {
     }
 }
 
-/// Returns, by table OID, an SQL condition for the *backlog*: the existing rows that `start` asks to show.
+/// Returns, by table OID, an SQL condition for the *backlog*: the existing rows that `start` asks
+/// to show.
 async fn backlog_conditions(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -310,7 +319,8 @@ impl Output {
         Self { batches, window, health, last_page: Lsn::new(1) }
     }
 
-    /// Sends a batch without events. It tells the relay that reading works, so that the relay stops reporting an earlier session's failure.
+    /// Sends a batch without events. It tells the relay that reading works, so that the relay stops
+    /// reporting an earlier session's failure.
     fn report_start(&self) {
         let changes = vec![Change::Progress(Position::from(self.last_page))];
         // The channel is still empty, so this fails only if the relay is stopping.
@@ -328,11 +338,13 @@ impl Output {
         };
 
         self.last_page = self.last_page.plus(1);
-        // Convert the rows to the changes of a batch, with the page's number in place of a commit LSN. `end` is the position after them.
+        // Convert the rows to the changes of a batch, with the page's number in place of a commit
+        // LSN. `end` is the position after them.
         let (mut changes, end) =
             changes_of_page(rows, Place { commit_lsn: self.last_page, ordinal: 0 });
-        // A row's creation time stands in for its commit time. A `timestamp` column without a time zone is read as UTC, so a local time
-        // from east of UTC appears to be in the future. Kafka rejects such records, so the time is capped at the present.
+        // A row's creation time stands in for its commit time. A `timestamp` column without a time
+        // zone is read as UTC, so a local time from east of UTC appears to be in the
+        // future. Kafka rejects such records, so the time is capped at the present.
         let now = Timestamp::now().as_micros();
         for change in &mut changes {
             if let Change::Begin(transaction, ..) = change {

@@ -5,11 +5,13 @@
 //! snapshot.
 //!
 //! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
-//! was running before the previous scan. It thus finds the rows of every transaction that has committed since.
-//! Testing `xmin` for visibility in the previous snapshot would miss rows that were written under a savepoint. They have the ID of a
-//! subtransaction, which a snapshot does not list as running. That ID is always higher than its parent's, so the scan does find them.
+//! was running before the previous scan. It thus finds the rows of every transaction that has
+//! committed since. Testing `xmin` for visibility in the previous snapshot would miss rows that
+//! were written under a savepoint. They have the ID of a subtransaction, which a snapshot does not
+//! list as running. That ID is always higher than its parent's, so the scan does find them.
 //!
-//! Updated rows have a new `xmin` too, so the rows whose keys are [known](super::known_rows) are left out.
+//! Updated rows have a new `xmin` too, so the rows whose keys are [known](super::known_rows) are
+//! left out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,7 +30,8 @@ use crate::primitives::failure::Failure;
 /// How many new rows one scan keeps in memory. The next round lists the rest.
 const MAX_LISTED_ROWS: usize = 50_000;
 
-/// The preview fails if a table has more rows without a rank. This bounds the memory that their digests take.
+/// The preview fails if a table has more rows without a rank. This bounds the memory that their
+/// digests take.
 const MAX_UNRANKED_ROWS: usize = 10_000_000;
 
 /// After this many new rows without a rank, the digests of deleted rows are dropped.
@@ -47,9 +50,11 @@ pub(super) struct WatchedTable {
     known: KnownRows,
     /// How many rows without a rank were known when the keys were last read from the table.
     unranked_after_cleanup: usize,
-    /// Every row of a transaction with a lower ID has been shown, or existed at the start. The next scan ignores those transactions.
+    /// Every row of a transaction with a lower ID has been shown, or existed at the start. The
+    /// next scan ignores those transactions.
     shown_before_xid: u64,
-    /// The existing rows that the user asked to see. It is `None` if there are none, or once they are shown.
+    /// The existing rows that the user asked to see. It is `None` if there are none, or once they
+    /// are shown.
     backlog: Option<InitialRows>,
 }
 
@@ -57,7 +62,8 @@ pub(super) struct WatchedTable {
 struct InitialRows {
     /// An SQL condition for the rows.
     condition: String,
-    /// The digests of the rows that were shown. `known` cannot track this, because it counts every existing row as known from the start.
+    /// The digests of the rows that were shown. `known` cannot track this, because it counts every
+    /// existing row as known from the start.
     shown: HashSet<i64>,
 }
 
@@ -84,8 +90,8 @@ enum RankColumn {
 }
 
 impl WatchedTable {
-    /// Notes the rows that exist, so that only later ones and those that meet the SQL condition `backlog` are shown.
-    /// `oldest_running_xid` must have been read before this call.
+    /// Notes the rows that exist, so that only later ones and those that meet the SQL condition
+    /// `backlog` are shown. `oldest_running_xid` must have been read before this call.
     pub(super) async fn open(
         session: &SqlSession,
         table: Arc<Table>,
@@ -114,8 +120,9 @@ impl WatchedTable {
 
     /// Frees memory by raising the floor and, occasionally, by dropping the keys of deleted rows.
     ///
-    /// `next_xid` is the server's next transaction ID, read after the last row was shown. The transactions before it may still commit
-    /// rows with low ranks, so a higher floor takes effect only once their rows have been shown.
+    /// `next_xid` is the server's next transaction ID, read after the last row was shown. The
+    /// transactions before it may still commit rows with low ranks, so a higher floor takes
+    /// effect only once their rows have been shown.
     pub(super) async fn forget_old_rows(
         &mut self,
         session: &SqlSession,
@@ -130,17 +137,19 @@ impl WatchedTable {
         Ok(())
     }
 
-    /// Lists the new rows, and fetches their first page. A failure leaves a transaction open, so the caller must close the session.
+    /// Lists the new rows, and fetches their first page. A failure leaves a transaction open, so
+    /// the caller must close the session.
     ///
-    /// Both use one snapshot. Otherwise another consumer that deletes rows in order could remove the
-    /// first listed row in every round, and the preview would show nothing.
+    /// Both use one snapshot. Otherwise another consumer that deletes rows in order could remove
+    /// the first listed row in every round, and the preview would show nothing.
     pub(super) async fn begin_round(
         &mut self,
         session: &SqlSession,
         limits: PageLimits,
     ) -> Result<(Listing, Vec<PolledRow>), Failure> {
         let context = error_context(&self.table);
-        // Take the lock before the snapshot. A table that is rewritten after a snapshot looks empty in it.
+        // Take the lock before the snapshot. A table that is rewritten after a snapshot looks empty
+        // in it.
         let begin = format!(
             "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY;
              LOCK TABLE {} IN ACCESS SHARE MODE",
@@ -159,7 +168,8 @@ impl WatchedTable {
         let table = &self.table;
         let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
         let is_recent = written_since_sql(self.shown_before_xid);
-        // The columns are the rank, the digest, the location, and whether the row is in the backlog.
+        // The columns are the rank, the digest, the location, and whether the row is in the
+        // backlog.
         let sql = format!(
             "SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
              WHERE (({in_backlog}) OR {} AND {is_recent}) AND ({})
@@ -214,13 +224,14 @@ impl WatchedTable {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        // The preview delivers nothing, so it shows a blank in a replaced column instead of waiting.
+        // The preview delivers nothing, so it shows a blank in a replaced column instead of
+        // waiting.
         let query = PageQuery {
             caught_up_xid: u64::MAX,
             ..PageQuery::new(fetch_sql(&self.table, &wanted))
         };
-        // A `server_run` would make the read fail if PostgreSQL has restarted or failed over. That check protects stored progress, of
-        // which the preview has none.
+        // A `server_run` would make the read fail if PostgreSQL has restarted or failed over. That
+        // check protects stored progress, of which the preview has none.
         let server_run = None;
         Ok(query.read(session, &self.table, server_run, limits).await?.rows)
     }
@@ -230,7 +241,8 @@ impl WatchedTable {
         let mut rows = Vec::new();
         for (index, row) in (0..).zip(page) {
             let Some(&NewRow { key, .. }) = listing.rows.front() else { break };
-            // `fetch_sql` returns the row's index in the listing as `place`, and its digest as `identity`.
+            // `fetch_sql` returns the row's index in the listing as `place`, and its digest as
+            // `identity`.
             if row.place != index || row.identity != Some(key.digest.to_string()) {
                 break;
             }
@@ -327,9 +339,11 @@ impl RankColumn {
     }
 }
 
-/// Returns an SQL condition for the row versions of transaction `xid` and all later ones, whose age is at most that of `xid`.
+/// Returns an SQL condition for the row versions of transaction `xid` and all later ones, whose age
+/// is at most that of `xid`.
 ///
-/// A frozen row keeps its 32-bit `xmin`, which after a wraparound can appear to be in the future. The minimum age of 1 excludes such rows.
+/// A frozen row keeps its 32-bit `xmin`, which after a wraparound can appear to be in the future.
+/// The minimum age of 1 excludes such rows.
 pub(super) fn written_since_sql(xid: u64) -> String {
     format!("age(xmin) BETWEEN 1 AND (SELECT age('{xid}'::xid8::xid))")
 }
@@ -352,8 +366,9 @@ async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
 }
 
-/// Returns the rank and the digest as a select list, which [`parse_key`] reads. Without the aliases, an output column could get the name
-/// of a table column, and `ORDER BY` would then sort by the output column.
+/// Returns the rank and the digest as a select list, which [`parse_key`] reads. Without the
+/// aliases, an output column could get the name of a table column, and `ORDER BY` would then sort
+/// by the output column.
 fn key_columns_sql(table: &Table) -> String {
     let rank = RankColumn::of(table).map_or("NULL".to_owned(), |column| column.rank_sql());
     format!("{rank} AS pgoutbox_rank, {} AS pgoutbox_digest", digest_sql(table))
@@ -365,8 +380,9 @@ fn parse_key(row: &SimpleQueryRow) -> Result<RowKey, Failure> {
     Ok(RowKey { rank: number(0), digest })
 }
 
-/// Returns an SQL expression for a row's digest, as text. It hashes the event ID, the identity value and the creation time, but not the
-/// payload, which another consumer of the outbox may clear. If the table has no ID column, the whole event must be hashed instead.
+/// Returns an SQL expression for a row's digest, as text. It hashes the event ID, the identity
+/// value and the creation time, but not the payload, which another consumer of the outbox may
+/// clear. If the table has no ID column, the whole event must be hashed instead.
 fn digest_sql(table: &Table) -> String {
     if !table.has_column(&table.id_column) {
         return table.event_hash_sql();
@@ -377,8 +393,9 @@ fn digest_sql(table: &Table) -> String {
     format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
 }
 
-/// Returns the `ORDER BY` list. If the table has an identity column or a creation time, the rows are sorted by that, as polling by a
-/// status column sorts them (`unmarked_order_sql`). Otherwise the rows of the oldest transaction come first.
+/// Returns the `ORDER BY` list. If the table has an identity column or a creation time, the rows
+/// are sorted by that, as polling by a status column sorts them (`unmarked_order_sql`). Otherwise
+/// the rows of the oldest transaction come first.
 fn order_sql(table: &Table) -> String {
     if table.order_column.is_some() || table.created_at_sql().is_some() {
         table.unmarked_order_sql()
@@ -387,7 +404,8 @@ fn order_sql(table: &Table) -> String {
     }
 }
 
-/// A query for the `wanted` rows by their physical position. Each row's sort key (`place`) is its index.
+/// A query for the `wanted` rows by their physical position. Each row's sort key (`place`) is its
+/// index.
 fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     let mut indexes = serde_json::Map::new();
     let mut ctids = Vec::new();
@@ -398,7 +416,8 @@ fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     // The query looks up each row's location in this JSON object to get its index.
     let indexes = literal(&serde_json::Value::Object(indexes).to_string());
     let place = format!("({indexes}::jsonb ->> {LOCATION})::integer");
-    // Another partition can have a row with the same `ctid`. That row is not in the JSON object, so its `place` is NULL.
+    // Another partition can have a row with the same `ctid`. That row is not in the JSON object, so
+    // its `place` is NULL.
     format!(
         "SELECT * FROM ({} WHERE ctid = ANY ({}::tid[])) AS candidates WHERE place IS NOT NULL",
         page::select_rows_sql(table, &place, Some(&digest_sql(table))),

@@ -1,8 +1,10 @@
-//! Decides what a streaming session does about pinned tables, and when it ends so that their backfill can run.
+//! Decides what a streaming session does about pinned tables, and when it ends so that their
+//! backfill can run.
 //!
 //! The tracker carries out each table's [`TablePlan`]:
 //!
-//! - The reader stops at the next row of a held table. A background [`Survey`](super::Survey) measures the target of its backfill.
+//! - The reader stops at the next row of a held table. A background [`Survey`](super::Survey)
+//!   measures the target of its backfill.
 //! - The survey of a [watched](TablePlan::Watch) table takes an *inventory*: the digests of its
 //!   unprocessed rows. If the stream brings them all, the table *rejoins*: it is unpinned.
 //!
@@ -12,11 +14,12 @@
 //! 2. [`PinnedTables::plan`] holds the table, and starts a [`Survey`](super::Survey).
 //! 3. [`PinnedTables::changes`] stores the survey's target.
 //! 4. [`PinnedTables::next_session`] ends the streaming session.
-//! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
-//!    [`State::complete_backfill`] removes the pin.
+//! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from
+//!    [`backfill_start`] on, and then [`State::complete_backfill`] removes the pin.
 //! 6. [`next_session`] chooses to stream again. The reader suppresses the overlap.
-//! 7. If the reader could not suppress a row from before the gap, that row's key may now end on an old event. [`State::end_overlap`] then
-//!    pins the table again, so that the backfill is repeated.
+//! 7. If the reader could not suppress a row from before the gap, that row's key may now end on an
+//!    old event. [`State::end_overlap`] then pins the table again, so that the backfill is
+//!    repeated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,8 +78,9 @@ pub(super) enum PinChange {
 }
 
 impl PinnedTables {
-    /// Sets the held and watched tables in `permit`, and returns the tables to survey. An empty list cancels the earlier
-    /// surveys, and `None` means that there is nothing to start or cancel.
+    /// Sets the held and watched tables in `permit`, and returns the tables to survey. An empty
+    /// list cancels the earlier surveys, and `None` means that there is nothing to start or
+    /// cancel.
     pub(super) fn plan(
         &mut self,
         config: &TrackerConfig,
@@ -116,12 +120,14 @@ impl PinnedTables {
                     to_survey.push((Arc::clone(table), SurveyGoal::Inventory));
                 }
                 TablePlan::Current | TablePlan::StreamWithGap(_) | TablePlan::Unconfigured => {}
-                // These occur only after the session has drained the slot and recorded the switch to polling. It then reads no more rows.
+                // These occur only after the session has drained the slot and recorded the switch
+                // to polling. It then reads no more rows.
                 TablePlan::Poll | TablePlan::Drain { .. } => {}
             }
         }
 
-        // Hold renamed tables until the next session, whose start gives their parked events the new name.
+        // Hold renamed tables until the next session, whose start gives their parked events the new
+        // name.
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.member_oids));
 
@@ -175,7 +181,8 @@ impl PinnedTables {
         }
     }
 
-    /// Whether a backfill waits for a grant, or its survey has failed on a column that may have been renamed.
+    /// Whether a backfill waits for a grant, or its survey has failed on a column that may have
+    /// been renamed.
     pub(super) fn awaits_catalog_change(&self) -> bool {
         let mut failures = self.outcomes.iter().filter_map(|(_, outcome)| outcome.failure());
         self.awaits_grant || failures.any(|it| it.error_code() == Some(UNDEFINED_COLUMN))
@@ -191,7 +198,8 @@ impl PinnedTables {
         self.successors.withhold_targets(&self.outcomes, report, settled, wal_end);
     }
 
-    /// Returns the pin changes to store, with each table's OID. All events before the position `settled` are settled.
+    /// Returns the pin changes to store, with each table's OID. All events before the position
+    /// `settled` are settled.
     pub(super) fn changes(&self, settled: Lsn) -> Vec<(u32, PinChange)> {
         let change = |table: &Arc<Table>, outcome: &SurveyOutcome| match outcome {
             SurveyOutcome::Running => None,
@@ -219,7 +227,8 @@ impl PinnedTables {
             .collect()
     }
 
-    /// Logs each watched table once if the stream has not brought all its rows, or if it has too many to compare.
+    /// Logs each watched table once if the stream has not brought all its rows, or if it has too
+    /// many to compare.
     pub(super) fn report_gaps(
         &mut self,
         config: &TrackerConfig,
@@ -250,8 +259,9 @@ impl PinnedTables {
         self.reported.extend(reported);
     }
 
-    /// Returns why the session should end, and the position up to which it should stream first. It returns `None` while
-    /// surveys run, so that one session backfills all their tables. `written_to` is the WAL's end after the last state write.
+    /// Returns why the session should end, and the position up to which it should stream first. It
+    /// returns `None` while surveys run, so that one session backfills all their tables.
+    /// `written_to` is the WAL's end after the last state write.
     pub(super) fn next_session(
         &mut self,
         config: &TrackerConfig,
@@ -280,7 +290,8 @@ impl PinnedTables {
         if is_surveying { None } else { reason.zip(self.ready_at) }
     }
 
-    /// Returns the survey outcomes, except those of the tables that [`Self::report_gaps`] has logged and left to an operator.
+    /// Returns the survey outcomes, except those of the tables that [`Self::report_gaps`] has
+    /// logged and left to an operator.
     fn unreported_outcomes(&self) -> impl Iterator<Item = &(Arc<Table>, SurveyOutcome)> {
         self.outcomes.iter().filter(|(table, _)| !self.reported.contains(&table.oid))
     }
@@ -291,7 +302,8 @@ impl PinnedTables {
         held.find_map(|(_, outcome)| outcome.failure()).or(self.obstacle.as_ref()).cloned()
     }
 
-    /// Whether the stream has brought a row for each of `digests`. A digest that occurs twice needs two rows.
+    /// Whether the stream has brought a row for each of `digests`. A digest that occurs twice needs
+    /// two rows.
     fn has_streamed(&self, digests: &[u64]) -> bool {
         let mut unmatched = self.streamed_digests.clone();
         digests.iter().all(|digest| unmatched.remove(*digest))
@@ -340,7 +352,8 @@ pub fn next_session(
 /// the ordinals continue after it.
 pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Position {
     let backfill_lsn = if sabotage::active(Fault::NumberBackfillLast) {
-        // The sabotage uses an LSN far beyond any real one, so that backfilled events sort after the newer, streamed ones.
+        // The sabotage uses an LSN far beyond any real one, so that backfilled events sort after
+        // the newer, streamed ones.
         u64::MAX / 2
     } else {
         slot_position.as_u64().saturating_sub(1)

@@ -9,7 +9,8 @@ use crate::postgres::table::Catalog;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
-/// A change of the stored state. It is idempotent, and stays valid if a command has changed the state meanwhile.
+/// A change of the stored state. It is idempotent, and stays valid if a command has changed the
+/// state meanwhile.
 #[derive(Debug)]
 pub struct StateChange {
     pub(super) config: Arc<TrackerConfig>,
@@ -21,7 +22,8 @@ pub struct StateChange {
     pub(super) server_time: Timestamp,
     /// The results of the surveys of pinned tables, each with the table's OID.
     pub(super) pins: Vec<(u32, PinChange)>,
-    /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
+    /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not
+    /// pinned.
     pub(super) settled_snapshot: Option<WalSnapshot>,
     /// The table's OID and the stage to store, while the reader waits to send a row that rewinds
     /// its key.
@@ -34,7 +36,8 @@ pub struct StateChange {
 
 impl StateChange {
     pub fn apply(&self, state: &mut State) {
-        // This comes first, so that a table whose publication has changed is pinned before the progress advances.
+        // This comes first, so that a table whose publication has changed is pinned before the
+        // progress advances.
         if self.has_new_catalog {
             state.reconcile(&self.config.source, &self.catalog);
         }

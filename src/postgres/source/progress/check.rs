@@ -1,6 +1,7 @@
 //! Runs one check of the [`Tracker`]: a fixed sequence of [`Stage`]s, each with at most one query.
 //!
-//! A check finds out whether the slot may have missed rows, stores the progress, and updates the reader's permit.
+//! A check finds out whether the slot may have missed rows, stores the progress, and updates the
+//! reader's permit.
 
 use std::sync::Arc;
 
@@ -17,15 +18,17 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// The order of a check. Each stage relies on the earlier ones having read the server first.
 const STAGES: [Stage; 10] = [
-    // A rise in the tables' write counters makes the tracker store the next snapshot, and each rise is noticed only once. The counters
-    // are therefore read first, so that the snapshot sees every write that they count.
+    // A rise in the tables' write counters makes the tracker store the next snapshot, and each
+    // rise is noticed only once. The counters are therefore read first, so that the snapshot
+    // sees every write that they count.
     Stage::Statistics,
     Stage::Snapshot,
-    // The catalog is at least as new as the snapshot, so it reveals every table to pin before the snapshot is stored.
+    // The catalog is at least as new as the snapshot, so it reveals every table to pin before the
+    // snapshot is stored.
     Stage::Catalog,
     Stage::Gate,
-    // This stage also reads the server's next transaction ID. It follows `Catalog`, so that every transaction from that ID on is known to
-    // be newer than the catalog.
+    // This stage also reads the server's next transaction ID. It follows `Catalog`, so that every
+    // transaction from that ID on is known to be newer than the catalog.
     Stage::Slot,
     Stage::Coverage,
     Stage::Write,
@@ -34,22 +37,26 @@ const STAGES: [Stage; 10] = [
     Stage::Reopen,
 ];
 
-/// The order of a check in a session that stores nothing: its slot is temporary, or its state has the legacy format 0.
+/// The order of a check in a session that stores nothing: its slot is temporary, or its state has
+/// the legacy format 0.
 const STATELESS_STAGES: [Stage; 2] = [Stage::Coverage, Stage::Format];
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Verifies the coverage before the other stages while checks keep failing, because that needs no stored state.
+    /// Verifies the coverage before the other stages while checks keep failing, because that needs
+    /// no stored state.
     EarlyCoverage,
     /// Reads the tables' write counters, which reveal writes that produce no event.
     Statistics,
     /// Takes a snapshot together with the end of the WAL.
     Snapshot,
-    /// Reads the catalog, if another client's transaction has ended since the last read, or a table waits for a grant.
+    /// Reads the catalog, if another client's transaction has ended since the last read, or a table
+    /// waits for a grant.
     Catalog,
     /// Tells the reader which tables it may stream.
     Gate,
-    /// Reads the slot's state. Only the setting `large_transactions: stream` needs it, to switch between pgoutput protocols safely.
+    /// Reads the slot's state. Only the setting `large_transactions: stream` needs it, to switch
+    /// between pgoutput protocols safely.
     Slot,
     /// Verifies that the publication covers the tables.
     Coverage,
@@ -65,8 +72,8 @@ enum Stage {
     Format,
 }
 
-/// The check in progress. The reader's positions and counts were copied before the first query, so everything that the
-/// check reads is newer than they are.
+/// The check in progress. The reader's positions and counts were copied before the first query, so
+/// everything that the check reads is newer than they are.
 #[derive(Debug)]
 pub(super) struct Check {
     /// The remaining stages, last first.
@@ -75,7 +82,8 @@ pub(super) struct Check {
     idle_position: Lsn,
     /// How often the reader had reconnected to change the pgoutput protocol.
     reconnects: u32,
-    /// The position before which all events are settled. It becomes `None` on a coverage gap, which stops all progress.
+    /// The position before which all events are settled. It becomes `None` on a coverage gap,
+    /// which stops all progress.
     pub(super) settled: Option<Lsn>,
     /// How many transactions with events the reader had read.
     pub(super) transactions: u64,
@@ -90,7 +98,8 @@ impl Tracker {
         let mut stages =
             if self.permit.has_state { STAGES.to_vec() } else { STATELESS_STAGES.to_vec() };
         if sabotage::active(Fault::StatisticsAfterSnapshot) {
-            // This sabotage swaps `Statistics` and `Snapshot`, so that the counters can include writes that the snapshot does not see.
+            // This sabotage swaps `Statistics` and `Snapshot`, so that the counters can include
+            // writes that the snapshot does not see.
             stages.swap(0, 1);
         }
         stages.reverse();
@@ -132,7 +141,8 @@ impl Tracker {
         self.schedule.on_check_completed(now);
 
         match self.closing {
-            // If that check has stored no later position, the stop is complete. Otherwise the WAL has grown, so its end is read again.
+            // If that check has stored no later position, the stop is complete. Otherwise the WAL
+            // has grown, so its end is read again.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
                 effects.final_position = Some(end);
             }
@@ -155,8 +165,9 @@ impl Tracker {
                 let has_activity = self
                     .own_transactions
                     .has_other_activity_between(&self.catalog_snapshot, snapshot);
-                // A grant through a role membership does not change the signature, nor does a renamed column if tables match a pattern.
-                // They show only once the catalog has expired, and the server may be idle by then.
+                // A grant through a role membership does not change the signature, nor does a
+                // renamed column if tables match a pattern. They show only once the
+                // catalog has expired, and the server may be idle by then.
                 (has_activity || self.pinned.awaits_catalog_change()).then(|| Query::Catalog {
                     current: Arc::clone(&self.catalog),
                     known: self.state.table_oids(),
@@ -175,7 +186,8 @@ impl Tracker {
             Stage::Slot => self.slot_query(),
             Stage::Coverage => {
                 let is_unchanged = self.covered_signature.as_ref() == Some(&self.catalog.signature);
-                // A drain skips the verification, because the poller that follows it backfills any rows that the publication omitted.
+                // A drain skips the verification, because the poller that follows it backfills any
+                // rows that the publication omitted.
                 if self.config.drain.is_none() && !is_unchanged {
                     return Some(Query::Coverage);
                 }
@@ -186,7 +198,8 @@ impl Tracker {
             Stage::Barrier => check.has_written.then_some(Query::WalEnd),
             Stage::Replan => {
                 self.has_new_catalog = false;
-                // Forget the pending snapshot if it is now stored or a coverage gap has made it useless.
+                // Forget the pending snapshot if it is now stored or a coverage gap has made it
+                // useless.
                 self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
                     // Forget the overlap once the stream is settled past its end.
@@ -221,8 +234,9 @@ impl Tracker {
             Response::Catalog(None) => {}
             Response::Catalog(Some(catalog)) => {
                 if catalog.signature != self.catalog.signature {
-                    // The change may have rewritten a table. That gives every row a new `xmin`, so a new snapshot must be stored,
-                    // although the write counters have not moved.
+                    // The change may have rewritten a table. That gives every row a new `xmin`, so
+                    // a new snapshot must be stored, although the write
+                    // counters have not moved.
                     self.checkpoints.note_possible_rewrite();
                 }
                 if catalog.has_changed_columns_since(&self.catalog) {
@@ -245,7 +259,8 @@ impl Tracker {
                     }
                     Some(_) => check.settled = None,
                 }
-                // `EarlyCoverage` runs before the catalog is read, so its result cannot be tied to the catalog's signature.
+                // `EarlyCoverage` runs before the catalog is read, so its result cannot be tied to
+                // the catalog's signature.
                 let may_cache = gap.is_none() && check.has_read_catalog;
                 self.covered_signature = may_cache.then(|| self.catalog.signature.clone());
                 log_gap(self.permit.coverage_gap.as_ref(), gap.as_ref());
@@ -269,7 +284,8 @@ impl Tracker {
         self.advance(now, effects);
     }
 
-    /// Holds the tables that await a backfill, and starts their surveys. A new pin takes effect even before it is stored.
+    /// Holds the tables that await a backfill, and starts their surveys. A new pin takes effect
+    /// even before it is stored.
     fn plan_backfills(&mut self, check: &Check) -> Option<Query> {
         let mut state = self.state.clone();
         if self.has_new_catalog {
@@ -281,17 +297,20 @@ impl Tracker {
         Some(Query::Survey { state, tables })
     }
 
-    /// Returns the change to store, if any. Writes of relay state never cause another write, so an idle server stays idle.
+    /// Returns the change to store, if any. Writes of relay state never cause another write, so an
+    /// idle server stays idle.
     fn prepare_write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
         // Zero means that the tracker has not written yet.
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }
-        // The barrier is still unknown if the last write was the one that opened the session, or was interrupted. Either write precedes
-        // this snapshot, so the snapshot's WAL position is a safe barrier.
+        // The barrier is still unknown if the last write was the one that opened the session, or
+        // was interrupted. Either write precedes this snapshot, so the snapshot's WAL
+        // position is a safe barrier.
         self.lower_barrier(snapshot.wal_end);
-        // A settled position before the barrier cannot be confirmed until it is stored, so it justifies a write of its own.
+        // A settled position before the barrier cannot be confirmed until it is stored, so it
+        // justifies a write of its own.
         let must_store = settled.is_some_and(|position| {
             self.permit.stored < position && position < self.permit.barrier
         });
@@ -319,7 +338,8 @@ impl Tracker {
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
                 && self.report.pending_rewind.is_none(),
-            // The position is set after the comparison below, because a new position alone is no reason to write.
+            // The position is set after the comparison below, because a new position alone is no
+            // reason to write.
             position: Lsn::ZERO,
         };
 
@@ -336,8 +356,9 @@ impl Tracker {
     /// Lowers the barrier to `position`, which is known to follow the last write of the tables or
     /// pins.
     ///
-    /// A drain never lowers the barrier, so it stores every position before confirming it. Other sessions confirm a parked event once
-    /// the stream has passed the write that parked it. A drain cannot rely on that, because it stops reading at a fixed position.
+    /// A drain never lowers the barrier, so it stores every position before confirming it. Other
+    /// sessions confirm a parked event once the stream has passed the write that parked it. A
+    /// drain cannot rely on that, because it stops reading at a fixed position.
     fn lower_barrier(&mut self, position: Lsn) {
         if self.config.drain.is_none() {
             self.permit.barrier = self.permit.barrier.min(position);
@@ -352,7 +373,8 @@ impl Tracker {
         }
     }
 
-    /// Returns why the session must end now, if it must. It also logs the gaps that need an operator.
+    /// Returns why the session must end now, if it must. It also logs the gaps that need an
+    /// operator.
     fn reopen_reason(&mut self, now: Instant, settled: Lsn) -> Option<ReopenReason> {
         if self.checkpoints.is_drained() {
             return Some(ReopenReason::Drained);

@@ -24,16 +24,18 @@ const STATISTICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Even a relay without events stores a new snapshot after this many transactions.
 const MAX_XID_AGE: u64 = 100_000;
 
-/// A snapshot, and a later end of the WAL. Once the stream is settled up to there, every row that the snapshot sees is
-/// processed, in each table whose publication has not changed.
+/// A snapshot, and a later end of the WAL. Once the stream is settled up to there, every row that
+/// the snapshot sees is processed, in each table whose publication has not changed.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct WalSnapshot {
     pub progress: Progress,
     pub wal_end: Lsn,
-    /// The server's time when the snapshot was taken, as text. When a snapshot becomes pending without covering any new event, its own
-    /// time is dropped, so that the time in the stored state advances only with events.
+    /// The server's time when the snapshot was taken, as text. When a snapshot becomes pending
+    /// without covering any new event, its own time is dropped, so that the time in the stored
+    /// state advances only with events.
     pub at: Option<String>,
-    /// The server's time when the snapshot was taken, for comparison with stored deadlines. Unlike `at`, it is never dropped.
+    /// The server's time when the snapshot was taken, for comparison with stored deadlines. Unlike
+    /// `at`, it is never dropped.
     pub server_time: Timestamp,
 }
 
@@ -48,16 +50,19 @@ pub(super) struct Checkpoints {
     taken_at: Option<Instant>,
     /// How many transactions with events the reader had read at that time.
     transactions: u64,
-    /// The `xmax` of the last snapshot that saw new rows. Those of them without an `xid` are covered only once the progress horizon
-    /// reaches this ID, so further snapshots are stored until it does.
+    /// The `xmax` of the last snapshot that saw new rows. Those of them without an `xid` are
+    /// covered only once the progress horizon reaches this ID, so further snapshots are stored
+    /// until it does.
     wanted_horizon: u64,
     /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,
-    /// Whether rows were written since a snapshot was last considered. An update, or an insert that a row filter excludes, produces no
-    /// event. Its row can nevertheless count as unprocessed until a newer snapshot is stored.
+    /// Whether rows were written since a snapshot was last considered. An update, or an insert
+    /// that a row filter excludes, produces no event. Its row can nevertheless count as
+    /// unprocessed until a newer snapshot is stored.
     has_writes: bool,
-    /// Whether `has_writes` must also hold for the following snapshot. A check reads the catalog after its snapshot, so
-    /// only the next snapshot is sure to see a table rewrite that the catalog shows.
+    /// Whether `has_writes` must also hold for the following snapshot. A check reads the catalog
+    /// after its snapshot, so only the next snapshot is sure to see a table rewrite that the
+    /// catalog shows.
     has_later_writes: bool,
 }
 
@@ -67,12 +72,14 @@ impl Checkpoints {
         Self { is_drain: drain.is_some(), pending: drain, ..Self::default() }
     }
 
-    /// Whether there will soon be a snapshot to store. `transactions` is the reader's count of transactions with events.
+    /// Whether there will soon be a snapshot to store. `transactions` is the reader's count of
+    /// transactions with events.
     pub(super) fn is_busy(&self, transactions: u64) -> bool {
         self.pending.is_some() || transactions != self.transactions
     }
 
-    /// Whether the session drains the slot, and no longer waits for the snapshot that it started with.
+    /// Whether the session drains the slot, and no longer waits for the snapshot that it started
+    /// with.
     pub(super) fn is_drained(&self) -> bool {
         self.is_drain && self.pending.is_none()
     }
@@ -89,7 +96,8 @@ impl Checkpoints {
         }
     }
 
-    /// Records that the catalog has changed, so that a rewrite may have given all rows a new `xmin`.
+    /// Records that the catalog has changed, so that a rewrite may have given all rows a new
+    /// `xmin`.
     pub(super) fn note_possible_rewrite(&mut self) {
         self.has_writes = true;
         self.has_later_writes = true;
@@ -126,10 +134,12 @@ impl Checkpoints {
 
         self.transactions = check.transactions;
         self.taken_at = Some(now);
-        // If the new snapshot is already settled, it is stored and the earlier one never is. Without events of its own, the new snapshot
-        // therefore inherits the earlier one's time, which would otherwise be lost.
+        // If the new snapshot is already settled, it is stored and the earlier one never is.
+        // Without events of its own, the new snapshot therefore inherits the earlier one's
+        // time, which would otherwise be lost.
         let mut earlier_time = settled_snapshot.as_ref().and_then(|snapshot| snapshot.at.clone());
-        // This sabotage loses the earlier time, so that the stored state does not show when there were last any events.
+        // This sabotage loses the earlier time, so that the stored state does not show when there
+        // were last any events.
         if earlier_time.is_some() && sabotage::active(Fault::DropEventTime) {
             earlier_time = None;
         }
@@ -138,13 +148,14 @@ impl Checkpoints {
         self.pending.clone().filter(is_settled).or(settled_snapshot)
     }
 
-    /// Forgets the pending snapshot if it is settled, and so has been stored. `settled` is `None` if the publication does
-    /// not cover the tables, which makes the snapshot useless.
+    /// Forgets the pending snapshot if it is settled, and so has been stored. `settled` is `None`
+    /// if the publication does not cover the tables, which makes the snapshot useless.
     pub(super) fn release_pending(&mut self, settled: Option<Lsn>) {
         self.pending.take_if(|pending| settled.is_none_or(|settled| pending.wal_end <= settled));
     }
 
-    /// Whether storing the check's snapshot would make more rows count as processed. This consumes `has_writes`.
+    /// Whether storing the check's snapshot would make more rows count as processed. This consumes
+    /// `has_writes`.
     fn is_useful(
         &mut self,
         check: &Check,
@@ -158,7 +169,8 @@ impl Checkpoints {
 
         let last = self.pending.as_ref().map_or(stored, |it| &it.progress);
         let Progress { snapshot, horizon, .. } = &check.snapshot.progress;
-        // Rows can have been written only if another client's transaction has ended between the two snapshots.
+        // Rows can have been written only if another client's transaction has ended between the two
+        // snapshots.
         if has_events
             || (has_writes && own_transactions.has_other_activity_between(&last.snapshot, snapshot))
         {
@@ -166,8 +178,9 @@ impl Checkpoints {
             return true;
         }
 
-        // There are no new rows, but earlier rows without an `xid` may still be waiting for the progress horizon to reach
-        // `wanted_horizon`. In that case, any snapshot that advances the horizon is useful.
+        // There are no new rows, but earlier rows without an `xid` may still be waiting for the
+        // progress horizon to reach `wanted_horizon`. In that case, any snapshot that
+        // advances the horizon is useful.
         let advances_lagging_horizon = last.horizon < self.wanted_horizon.min(*horizon);
         advances_lagging_horizon || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
     }

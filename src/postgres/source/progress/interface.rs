@@ -1,4 +1,5 @@
-//! Defines the inputs, effects and queries that the tracker exchanges with its driver: the WAL guard or the simulation.
+//! Defines the inputs, effects and queries that the tracker exchanges with its driver: the WAL
+//! guard or the simulation.
 //!
 //! The tracker issues one [`Query`] at a time, and the driver answers with the corresponding
 //! [`Response`].
@@ -34,8 +35,9 @@ pub struct TrackerConfig {
 #[derive(Debug)]
 pub struct OwnedState {
     pub state: State,
-    /// The transactions in which this session wrote its state. The tracker ignores them when it looks for new commits, so that one write
-    /// of the state does not become the reason for the next.
+    /// The transactions in which this session wrote its state. The tracker ignores them when it
+    /// looks for new commits, so that one write of the state does not become the reason for
+    /// the next.
     pub own_transactions: OwnTransactions,
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
@@ -55,7 +57,8 @@ pub enum Input {
     Tick,
     /// The driver has a new connection.
     Connected,
-    /// The relay is stopping. The tracker stores its last progress, and then sets [`Effects::final_position`].
+    /// The relay is stopping. The tracker stores its last progress, and then sets
+    /// [`Effects::final_position`].
     Close,
     Response(Response),
     /// A query or a connection attempt has failed. A write may have committed nevertheless.
@@ -65,8 +68,8 @@ pub enum Input {
 /// The actions that the driver must take after a step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// A new permit for the reader. Pass it on before running `query`: if the query is a write, the permit may limit what the reader
-    /// confirms while that write is in flight.
+    /// A new permit for the reader. Pass it on before running `query`: if the query is a write,
+    /// the permit may limit what the reader confirms while that write is in flight.
     pub permit: Option<Arc<Permit>>,
     /// Run this query, and answer with [`Input::Response`] or [`Input::Failed`].
     pub query: Option<Query>,
@@ -74,7 +77,8 @@ pub struct Effects {
     pub wake_at: Option<Instant>,
     /// The state was written, so more rows may count as processed.
     pub has_written_state: bool,
-    /// The last position to confirm before a clean stop. It is zero if the reader is blocked and cannot reach the WAL's end.
+    /// The last position to confirm before a clean stop. It is zero if the reader is blocked and
+    /// cannot reach the WAL's end.
     pub final_position: Option<Lsn>,
 }
 
@@ -83,12 +87,15 @@ pub enum Query {
     /// Count the rows inserted into or updated in the relations with these OIDs. The count reveals
     /// writes that produce no event.
     Statistics(Vec<u32>),
-    /// Take a snapshot and read the end of the WAL. Fail if another session has taken over, or the server has restarted.
+    /// Take a snapshot and read the end of the WAL. Fail if another session has taken over, or the
+    /// server has restarted.
     Snapshot,
-    /// Read a new catalog, unless `current` is up to date. It describes the configured tables, and also those whose OIDs the relay
-    /// already has on record (`known`), which may have been renamed since.
+    /// Read a new catalog, unless `current` is up to date. It describes the configured tables, and
+    /// also those whose OIDs the relay already has on record (`known`), which may have been
+    /// renamed since.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
-    /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
+    /// Measure the unprocessed rows of these tables in the background, cancel all other surveys,
+    /// and return the outcomes so far.
     Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,
@@ -115,7 +122,8 @@ pub enum Response {
     Slot(SlotSample),
     /// The first omission of the publication, or `None` if it covers all tables.
     Coverage(Option<Failure>),
-    /// The answer to [`Query::Write`]: the state as it is now stored, and the updated [`OwnedState::own_transactions`].
+    /// The answer to [`Query::Write`]: the state as it is now stored, and the updated
+    /// [`OwnedState::own_transactions`].
     Written {
         state: State,
         own_transactions: OwnTransactions,

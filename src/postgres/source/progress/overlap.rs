@@ -15,8 +15,8 @@ use crate::relay::parked::{ParkedEvent, ParkedState};
 use crate::relay::source::Change;
 use crate::routing::ordering_hash;
 
-/// WAL records are aligned to this many bytes, whereas a backfill gives its events an LSN one byte below a record.
-/// An aligned commit LSN therefore shows that an event came from the stream.
+/// WAL records are aligned to this many bytes, whereas a backfill gives its events an LSN one byte
+/// below a record. An aligned commit LSN therefore shows that an event came from the stream.
 const RECORD_ALIGNMENT_BYTES: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -34,16 +34,19 @@ impl BackfillOverlap {
         Self { settled, discarded: Digests::default(), until }
     }
 
-    /// Adds an event from the parking table. It is already settled, so it belongs to the overlap if the slot streams its row too.
-    /// Call this in order for each event that is stored at a place before this session's stream begins.
+    /// Adds an event from the parking table. It is already settled, so it belongs to the overlap if
+    /// the slot streams its row too. Call this in order for each event that is stored at a
+    /// place before this session's stream begins.
     ///
-    /// `repeated_keys` collects the hashes of the keys whose last parked event came from the stream rather than a backfill.
-    /// That event has yet to be delivered, and may be older than events of its key that the backfill has sent. The key's later events
-    /// must therefore be sent again instead of being suppressed, so that the key ends on its newest event.
+    /// `repeated_keys` collects the hashes of the keys whose last parked event came from the stream
+    /// rather than a backfill. That event has yet to be delivered, and may be older than events
+    /// of its key that the backfill has sent. The key's later events must therefore be sent
+    /// again instead of being suppressed, so that the key ends on its newest event.
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
         let digest = digest(&stored.event);
         let shape = &stored.event.shape;
-        // `Digests` counts occurrences. If the backfill has recorded this event too, remove that occurrence, so that it counts only once.
+        // `Digests` counts occurrences. If the backfill has recorded this event too, remove that
+        // occurrence, so that it counts only once.
         self.settled.remove(digest);
         let is_skipped_or_dead =
             stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some();
@@ -68,11 +71,13 @@ impl BackfillOverlap {
         self.settled.contains(event) || self.discarded.contains(event)
     }
 
-    /// Returns the change that the core gets for a streamed event, or `None` if the event was discarded and must never be
-    /// sent. For a `Change::Overlap`, the core decides whether it can suppress the event without breaking its key's order.
+    /// Returns the change that the core gets for a streamed event, or `None` if the event was
+    /// discarded and must never be sent. For a `Change::Overlap`, the core decides whether it
+    /// can suppress the event without breaking its key's order.
     ///
-    /// It would not suffice to test whether the backfill's snapshot saw the event's transaction. The row may have been deleted before the
-    /// backfill reached it, so only a digest proves that the event was settled.
+    /// It would not suffice to test whether the backfill's snapshot saw the event's transaction.
+    /// The row may have been deleted before the backfill reached it, so only a digest proves
+    /// that the event was settled.
     pub(super) fn classify(&mut self, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
         if commit_lsn >= self.until {
             if self.until != Lsn::ZERO {
@@ -101,9 +106,11 @@ pub(super) struct GapWatch {
     pub(super) oid: u32,
     /// Whether this backfill is *nested*: it began before the overlap of an earlier backfill had
     /// ended. The earlier overlap may have rewound a key, whose later events must then all be sent
-    /// again. The reader therefore cannot assume that a row with a known digest will be suppressed.
+    /// again. The reader therefore cannot assume that a row with a known digest will be
+    /// suppressed.
     pub(super) is_nested: bool,
-    /// The ID of the transaction that published the table again, if a change of the publication caused the gap.
+    /// The ID of the transaction that published the table again, if a change of the publication
+    /// caused the gap.
     closed_by: Option<u64>,
     /// The snapshot up to which the table was backfilled.
     backfilled: PgSnapshot,
@@ -125,10 +132,12 @@ impl GapWatch {
         })
     }
 
-    /// Returns the stage to store before a row of transaction `xid` is sent, or `None` if the stored stage suffices.
+    /// Returns the stage to store before a row of transaction `xid` is sent, or `None` if the
+    /// stored stage suffices.
     pub(super) fn next_stage(&self, xid: u64) -> Option<GapStage> {
-        // The slot has no rows from the time when the table was missing from the publication. A streamed row from before the table was
-        // added again must therefore precede that gap. The sabotage ignores this case, so that a key can end on an old event.
+        // The slot has no rows from the time when the table was missing from the publication. A
+        // streamed row from before the table was added again must therefore precede that
+        // gap. The sabotage ignores this case, so that a key can end on an old event.
         let predates_gap = self.closed_by.is_some_and(|closed_by| xid <= closed_by);
         let stage = if predates_gap && !sabotage::active(Fault::NeverRepeatBackfill) {
             GapStage::MustRepeat

@@ -1,5 +1,6 @@
-//! Defines the two messages between the WAL reader and the tracker. The reader writes the [`StreamReport`], the tracker
-//! writes the [`Permit`], and each new message replaces the previous one.
+//! Defines the two messages between the WAL reader and the tracker. The reader writes the
+//! [`StreamReport`], the tracker writes the [`Permit`], and each new message replaces the previous
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub struct StreamReport {
     pub transactions: u64,
     /// Since when the reader has been waiting at the gate, or at the end of a drain.
     pub blocked_since: Option<Instant>,
-    /// The OID of the relation whose row waits at the gate, if that relation is among [`Permit::held`].
+    /// The OID of the relation whose row waits at the gate, if that relation is among
+    /// [`Permit::held`].
     pub held_relation: Option<u32>,
     /// The digests of the streamed rows of [`Permit::watched`] that the tracker has not taken yet.
     pub watched_digests: Vec<u64>,
@@ -60,51 +62,59 @@ pub enum Protocol {
 pub(super) struct StableCatalog {
     /// The transactions from this ID on began within the period.
     pub(super) first_xid: u64,
-    /// Whether a partition, or a table that matches a pattern, could be created and dropped unnoticed between two checks.
+    /// Whether a partition, or a table that matches a pattern, could be created and dropped
+    /// unnoticed between two checks.
     pub(super) can_hide_changes: bool,
 }
 
 /// The limits on what the reader may pass to the relay and report to the slot.
 #[derive(Clone, Debug, Default)]
 pub struct Permit {
-    /// Whether the session stores its progress. It does not with a temporary slot or the legacy state format 0, and then
-    /// neither the gate nor `barrier` applies.
+    /// Whether the session stores its progress. It does not with a temporary slot or the legacy
+    /// state format 0, and then neither the gate nor `barrier` applies.
     pub(super) has_state: bool,
     /// In a drain, the transactions that commit from this position on are left to polling.
     pub(super) drain_end: Option<Lsn>,
-    /// Idle positions up to here may be confirmed, because a later check found that the publication covers all tables.
+    /// Idle positions up to here may be confirmed, because a later check found that the
+    /// publication covers all tables.
     pub(super) covered_until: Lsn,
     /// Describes what the publication omits, if anything. No new position is reported meanwhile.
     pub coverage_gap: Option<Failure>,
     /// The position in the stored state. Later ones are reported in tagged form.
     pub stored: Lsn,
-    /// The WAL position just after the last write that changed the stored list of tables or their pins.
+    /// The WAL position just after the last write that changed the stored list of tables or their
+    /// pins.
     ///
-    /// A position before the barrier is reported to the slot only once it is stored. Otherwise a failover could keep the slot's position
-    /// but lose that write, and with it the pin which records that the slot has missed rows of a table.
+    /// A position before the barrier is reported to the slot only once it is stored. Otherwise a
+    /// failover could keep the slot's position but lose that write, and with it the pin which
+    /// records that the slot has missed rows of a table.
     pub(super) barrier: Lsn,
-    /// Whether the stored state currently cannot be written. The barrier is then ignored, because waiting for a write would keep the slot
-    /// from releasing any WAL.
+    /// Whether the stored state currently cannot be written. The barrier is then ignored, because
+    /// waiting for a write would keep the slot from releasing any WAL.
     pub(super) is_unwritable: bool,
     /// The snapshot and the start time of the last check that verified the catalog.
     pub(super) catalog_check: Option<(PgSnapshot, Instant)>,
     /// The catalog as of that check.
     pub catalog: Option<Arc<Catalog>>,
-    /// The period without catalog changes up to that check. It is tracked only with `large_transactions: stream`.
+    /// The period without catalog changes up to that check. It is tracked only with
+    /// `large_transactions: stream`.
     pub(super) stable_catalog: Option<StableCatalog>,
-    /// The value of [`StreamReport::reconnects`] for which a check has verified that no other client moved the slot while the reader was
-    /// disconnected.
+    /// The value of [`StreamReport::reconnects`] for which a check has verified that no other
+    /// client moved the slot while the reader was disconnected.
     pub(super) verified_reconnects: u32,
-    /// Allows a reader that has fallen back to protocol 1 to return to protocol 2. The permission holds only while
-    /// [`StreamReport::reconnects`] equals this value, so that it does not also end a later fallback.
+    /// Allows a reader that has fallen back to protocol 1 to return to protocol 2. The permission
+    /// holds only while [`StreamReport::reconnects`] equals this value, so that it does not
+    /// also end a later fallback.
     pub(super) end_fallback_at_reconnects: Option<u32>,
-    /// The OIDs of the relations whose rows wait at the gate until the session ends, for example for a backfill.
+    /// The OIDs of the relations whose rows wait at the gate until the session ends, for example
+    /// for a backfill.
     pub(super) held: BTreeSet<u32>,
     /// The held relations whose backfill waits for the events of a table that they have replaced.
     pub(super) waiting_successors: BTreeSet<u32>,
     /// The OIDs of the watched relations.
     pub(super) watched: BTreeSet<u32>,
-    /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows again.
+    /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows
+    /// again.
     pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
     /// The problem that delays the backfill of a held relation.
     pub(super) backfill_delay: Option<Failure>,
@@ -114,7 +124,8 @@ pub struct Permit {
     pub state_error: Option<Failure>,
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
     pub reopen: Option<ReopenReason>,
-    /// This is set if another session has taken over or the server has restarted, so that this session must end.
+    /// This is set if another session has taken over or the server has restarted, so that this
+    /// session must end.
     pub fenced: Option<Failure>,
 }
 
@@ -145,19 +156,22 @@ impl StreamReport {
         Self { watched_digests: std::mem::take(&mut self.watched_digests), ..*self }
     }
 
-    /// Returns the position before which every event is settled, given that the relay has confirmed up to `confirmed`. If that covers the
-    /// last event, the result extends to `idle_position`, because no event lies in between.
+    /// Returns the position before which every event is settled, given that the relay has confirmed
+    /// up to `confirmed`. If that covers the last event, the result extends to `idle_position`,
+    /// because no event lies in between.
     pub(super) fn settled(&self, confirmed: Lsn) -> Lsn {
-        // `confirmed` may be newer than this report. The tracker must have the `watched_digests` of all rows before the result, so the
-        // result may not exceed what the report has received.
+        // `confirmed` may be newer than this report. The tracker must have the `watched_digests` of
+        // all rows before the result, so the result may not exceed what the report has
+        // received.
         let confirmed = confirmed.min(self.received);
         if self.last_event_end <= confirmed { confirmed.max(self.idle_position) } else { confirmed }
     }
 
-    /// Whether the reader is blocked, and either all events that it has read are confirmed or [`STALL_THRESHOLD`] has passed.
+    /// Whether the reader is blocked, and either all events that it has read are confirmed or
+    /// [`STALL_THRESHOLD`] has passed.
     ///
-    /// The time limit is needed for parked events. Such an event is confirmed only once the stream has passed the write that parked it,
-    /// and a blocked reader never gets that far.
+    /// The time limit is needed for parked events. Such an event is confirmed only once the stream
+    /// has passed the write that parked it, and a blocked reader never gets that far.
     pub(super) fn is_blocked_and_settled(&self, now: Instant, confirmed: Lsn) -> bool {
         self.blocked_since
             .is_some_and(|since| self.last_event_end <= confirmed || now >= since + STALL_THRESHOLD)
@@ -165,8 +179,9 @@ impl StreamReport {
 }
 
 impl Permit {
-    /// The value of `barrier` while a write that changes the stored tables or pins may be in flight, so that its WAL position is unknown.
-    /// Every position precedes this value, and must therefore be stored before it is reported.
+    /// The value of `barrier` while a write that changes the stored tables or pins may be in
+    /// flight, so that its WAL position is unknown. Every position precedes this value, and
+    /// must therefore be stored before it is reported.
     pub(super) const UNKNOWN_BARRIER: Lsn = Lsn::new(u64::MAX);
 
     /// The permit before the first check. With stored state, it lets no row pass.
@@ -176,19 +191,22 @@ impl Permit {
         Self { has_state, drain_end, stored, barrier: Self::UNKNOWN_BARRIER, ..Self::default() }
     }
 
-    /// Whether the session's first check has succeeded, so that it has taken over the stored state and verified the catalog.
+    /// Whether the session's first check has succeeded, so that it has taken over the stored state
+    /// and verified the catalog.
     pub fn has_checked(&self) -> bool {
         self.catalog_check.is_some()
     }
 
-    /// Whether nothing more is read until all events are settled: a drain has read its last transaction, or the reader has reached a
-    /// table that waits for the events of the one that it has replaced.
+    /// Whether nothing more is read until all events are settled: a drain has read its last
+    /// transaction, or the reader has reached a table that waits for the events of the one that
+    /// it has replaced.
     pub fn is_exhausted(&self, report: &StreamReport) -> bool {
         self.drain_end.is_some_and(|end| report.idle_position >= end)
             || report.held_relation.is_some_and(|oid| self.waiting_successors.contains(&oid))
     }
 
-    /// Returns the problem that has kept the reader blocked for [`STALL_THRESHOLD`] or longer, if any.
+    /// Returns the problem that has kept the reader blocked for [`STALL_THRESHOLD`] or longer, if
+    /// any.
     pub fn stall(&self, now: Instant, report: &StreamReport) -> Option<Failure> {
         let blocked_since = report.blocked_since?;
         if now < blocked_since + STALL_THRESHOLD {
@@ -197,10 +215,12 @@ impl Permit {
         self.failure.as_ref().or(self.backfill_delay.as_ref()).cloned()
     }
 
-    /// Returns the position to report to the slot for `confirmed`, or `None` if the tracker must store it first.
+    /// Returns the position to report to the slot for `confirmed`, or `None` if the tracker must
+    /// store it first.
     ///
-    /// `lacks_receipts` says that the relay has discarded receipts, and has not recorded that loss in the stored state yet. The position
-    /// then gets a different tag, from which the next session learns of the loss.
+    /// `lacks_receipts` says that the relay has discarded receipts, and has not recorded that loss
+    /// in the stored state yet. The position then gets a different tag, from which the next
+    /// session learns of the loss.
     pub(super) fn slot_position(&self, confirmed: Lsn, lacks_receipts: bool) -> Option<Lsn> {
         if confirmed <= self.stored {
             return Some(confirmed);

@@ -21,12 +21,13 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-/// The minimum duration of a fallback, which doubles with each repeated one. It is reset after the reader has stayed on
-/// protocol 2 for the longest of these durations.
+/// The minimum duration of a fallback, which doubles with each repeated one. It is reset after the
+/// reader has stayed on protocol 2 for the longest of these durations.
 const FALLBACK_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(10), longest: Duration::from_secs(3600) };
-/// A fallback may end although `restart_lsn` is this far short of [`FallbackPeriod::until`]. Without a tolerance, it would never end on
-/// an idle server, where `restart_lsn` stays a few records before the end of the WAL.
+/// A fallback may end although `restart_lsn` is this far short of [`FallbackPeriod::until`].
+/// Without a tolerance, it would never end on an idle server, where `restart_lsn` stays a few
+/// records before the end of the WAL.
 const RESTART_TOLERANCE_BYTES: u64 = 8192;
 /// A check that is overdue by more than this may have missed a short-lived table.
 const MAX_CHECK_DELAY: Duration = Duration::from_secs(10);
@@ -58,14 +59,14 @@ struct FallbackPeriod {
     earliest_end: Instant,
     /// The slot's spill count in the latest sample.
     spills: Option<u64>,
-    /// The end of the WAL at the start of the fallback, or at its last spill. Until `restart_lsn` gets here, a reconnect would
-    /// decode the large transaction again.
+    /// The end of the WAL at the start of the fallback, or at its last spill. Until `restart_lsn`
+    /// gets here, a reconnect would decode the large transaction again.
     until: Lsn,
 }
 
 impl Tracker {
-    /// Ends the stable period if the check that began at `began` has found the catalog changed, or came so late that it may have missed
-    /// a change.
+    /// Ends the stable period if the check that began at `began` has found the catalog changed, or
+    /// came so late that it may have missed a change.
     pub(super) fn end_stable_period_if_changed(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
         // The permit still has the catalog and the start time of the previous check.
@@ -80,7 +81,8 @@ impl Tracker {
         permit.stable_catalog.take_if(|period| has_changed || (is_late && period.can_hide_changes));
     }
 
-    /// Returns the query for a [`SlotSample`] if one is needed to start a stable period, verify a reconnect or end a fallback.
+    /// Returns the query for a [`SlotSample`] if one is needed to start a stable period, verify a
+    /// reconnect or end a fallback.
     pub(super) fn slot_query(&self) -> Option<Query> {
         let is_needed = self.permit.stable_catalog.is_none()
             || self.permit.verified_reconnects != self.report.reconnects
@@ -90,8 +92,9 @@ impl Tracker {
 
     /// Uses a sample to start a stable period, verify a reconnect and end a fallback, as needed.
     ///
-    /// `reconnects` is how often the reader had reconnected when this check began. Before it takes the sample, a check makes sure that
-    /// no other session has taken over. A later reconnect may have happened after that step, so it is left to the next check.
+    /// `reconnects` is how often the reader had reconnected when this check began. Before it takes
+    /// the sample, a check makes sure that no other session has taken over. A later reconnect
+    /// may have happened after that step, so it is left to the next check.
     pub(super) fn on_slot_sample(&mut self, now: Instant, sample: SlotSample, reconnects: u32) {
         // A table has several members if it has partitions or inheritance children.
         let can_hide_changes = !self.config.source.patterns.is_empty()
@@ -105,7 +108,8 @@ impl Tracker {
             .get_or_insert(StableCatalog { first_xid: sample.next_xid, can_hide_changes });
 
         if self.permit.verified_reconnects != reconnects {
-            // The relay cannot have confirmed more than it has received or stored. If the slot is further, another client has moved it.
+            // The relay cannot have confirmed more than it has received or stored. If the slot is
+            // further, another client has moved it.
             let furthest_read = self.report.received.max(self.permit.stored);
             let is_unchanged =
                 sample.confirmed.is_some_and(|position| slot::untagged(position) <= furthest_read);
@@ -117,7 +121,8 @@ impl Tracker {
             }
         }
 
-        // The permission to return to protocol 2 is tied to the current count of reconnects, so that it cannot end a later fallback.
+        // The permission to return to protocol 2 is tied to the current count of reconnects, so
+        // that it cannot end a later fallback.
         if self.report.protocol == Protocol::V1
             && self.permit.end_fallback_at_reconnects != Some(reconnects)
             && self.fallbacks.try_end(now, sample, self.report.received)
@@ -128,8 +133,8 @@ impl Tracker {
 }
 
 impl Fallbacks {
-    /// Records a sample that was taken on protocol 1, and returns `true` if the fallback ends with it.
-    /// `received` is the position up to which the reader has received the stream.
+    /// Records a sample that was taken on protocol 1, and returns `true` if the fallback ends with
+    /// it. `received` is the position up to which the reader has received the stream.
     fn try_end(&mut self, now: Instant, sample: SlotSample, received: Lsn) -> bool {
         let SlotSample { wal_end, restart, spills, .. } = sample;
         let fallback = self.current.get_or_insert_with(|| {
@@ -164,7 +169,8 @@ mod tests {
     use super::*;
 
     /// Returns the times of the samples that end a fallback.
-    /// Each sample is the time in seconds, the end of the WAL and `restart_lsn` in MiB, and the number of spills.
+    /// Each sample is the time in seconds, the end of the WAL and `restart_lsn` in MiB, and the
+    /// number of spills.
     fn fallback_end_times(samples: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Vec<u64> {
         let mut fallbacks = Fallbacks::default();
         let start = Instant::now();
@@ -200,7 +206,8 @@ mod tests {
 
     #[test]
     fn repeated_fallbacks_last_longer_until_an_hour_passes_without_one() {
-        // Each fallback starts a second after the previous one. They last 10, 20 and 40 s, and 10 s again after the break.
+        // Each fallback starts a second after the previous one. They last 10, 20 and 40 s, and 10 s
+        // again after the break.
         let samples = (0..73).chain(4000..4011).map(|seconds| (seconds, 1, 1, 0));
         assert_eq!(fallback_end_times(samples), [10, 31, 72, 4010]);
     }

@@ -1,7 +1,8 @@
 //! Decides when the tracker runs its next check.
 //!
-//! Checks run periodically, and sooner on request. *Routine* requests can wait, so one check serves several of them. An *immediate*
-//! request is served almost without delay, for example because the WAL reader cannot continue without a new permit.
+//! Checks run periodically, and sooner on request. *Routine* requests can wait, so one check serves
+//! several of them. An *immediate* request is served almost without delay, for example because the
+//! WAL reader cannot continue without a new permit.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ const ROUTINE_PAUSE: Duration = Duration::from_millis(300);
 /// The timing of the next check. The tracker resets it when a check begins or fails.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// When the last check completed. It is `None` while one is in progress, or while the tracker's SQL session reconnects.
+    /// When the last check completed. It is `None` while one is in progress, or while the
+    /// tracker's SQL session reconnects.
     checked_at: Option<Instant>,
     /// When the first routine request since the reset arrived.
     routine_request: Option<Instant>,
@@ -42,8 +44,9 @@ impl Schedule {
 
     /// Returns when the next check is due, or `None` during a check or a reconnect.
     ///
-    /// `interval` is the time between the periodic checks of an idle relay. `is_busy` says that there will soon be progress to
-    /// store, and periodic checks then run as often as routine ones.
+    /// `interval` is the time between the periodic checks of an idle relay. `is_busy` says that
+    /// there will soon be progress to store, and periodic checks then run as often as routine
+    /// ones.
     pub(super) fn next_check(
         &self,
         interval: Duration,
@@ -51,10 +54,12 @@ impl Schedule {
         is_busy: bool,
     ) -> Option<Instant> {
         let checked_at = self.checked_at?;
-        // A check costs more with more tables. Pausing a millisecond per table keeps the load on the server constant.
+        // A check costs more with more tables. Pausing a millisecond per table keeps the load on
+        // the server constant.
         let pause = Duration::from_millis(table_count as u64).max(ROUTINE_PAUSE);
         let periodic = checked_at + if is_busy { pause } else { interval };
-        // A routine request waits for a whole pause, so that one check also serves the requests that arrive meanwhile.
+        // A routine request waits for a whole pause, so that one check also serves the requests
+        // that arrive meanwhile.
         let routine = self.routine_request.map(|at| at.max(checked_at) + pause);
         let immediate = self.has_immediate_request.then(|| checked_at + MIN_PAUSE);
         [Some(periodic), routine, immediate].into_iter().flatten().min()

@@ -1,6 +1,8 @@
-//! Tracks the positions of a replication stream for the WAL reader, and applies the tracker's permit to each message.
+//! Tracks the positions of a replication stream for the WAL reader, and applies the tracker's
+//! permit to each message.
 //!
-//! It ensures that no row overtakes one that the slot has missed, and that the slot is told only what the permit allows.
+//! It ensures that no row overtakes one that the slot has missed, and that the slot is told only
+//! what the permit allows.
 //!
 //! A row that causes a rewind waits at the gate until its [`GapStage`] is stored, so that the
 //! rewind is still known after a crash. The submodule `streamed` handles the large transactions of
@@ -24,7 +26,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::source::Change;
 
-/// How long to wait for a streamed transaction to become visible. It may itself be waiting for a synchronous standby.
+/// How long to wait for a streamed transaction to become visible. It may itself be waiting for a
+/// synchronous standby.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -37,7 +40,8 @@ pub struct StreamState {
     forwarded: Lsn,
     /// The latest position that was reported to the server.
     flushed: Lsn,
-    /// The OIDs of the relations of which no row has passed the gate since their last Relation message.
+    /// The OIDs of the relations of which no row has passed the gate since their last Relation
+    /// message.
     unchecked: BTreeSet<u32>,
     overlap: BackfillOverlap,
     /// The state of the large transactions that protocol 2 streams in blocks.
@@ -63,16 +67,18 @@ impl StreamState {
     }
 
     pub fn set_permit(&mut self, permit: Arc<Permit>) {
-        // Copy the overlap only from the first permit that has one. The reader removes each event from its copy once the slot has
-        // streamed it, and copying again would bring those events back.
+        // Copy the overlap only from the first permit that has one. The reader removes each event
+        // from its copy once the slot has streamed it, and copying again would bring those
+        // events back.
         if let (None, Some(overlap)) = (&self.permit.overlap, &permit.overlap) {
             self.overlap.clone_from(overlap);
         }
         self.permit = permit;
     }
 
-    /// Copies the report into `shared`, which the tracker reads. Digests in `shared` that the tracker has not taken yet are kept.
-    /// Returns the urgency of the check that the caller must request, if any.
+    /// Copies the report into `shared`, which the tracker reads. Digests in `shared` that the
+    /// tracker has not taken yet are kept. Returns the urgency of the check that the caller
+    /// must request, if any.
     pub fn share_report(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
         let mut digests = std::mem::take(&mut shared.watched_digests);
         digests.append(&mut self.report.watched_digests);
@@ -97,10 +103,12 @@ impl StreamState {
         }
     }
 
-    /// Handles a Begin message. Returns `false` if a drain has reached its end, so that nothing further may be read.
+    /// Handles a Begin message. Returns `false` if a drain has reached its end, so that nothing
+    /// further may be read.
     pub fn admit_transaction(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
         let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
-        // Everything before this transaction has been read, so its position can be confirmed like an idle one. The reader stays blocked.
+        // Everything before this transaction has been read, so its position can be confirmed like
+        // an idle one. The reader stays blocked.
         if is_drained {
             self.note_idle(commit_lsn);
             self.report.blocked_since = Some(now());
@@ -117,9 +125,11 @@ impl StreamState {
         }
     }
 
-    /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has changed, so a check is needed.
+    /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has
+    /// changed, so a check is needed.
     pub fn on_relation(&mut self, relation: u32) {
-        // A session without stored state cannot backfill, so its rows never wait at the gate. The sabotage lets rows pass unchecked.
+        // A session without stored state cannot backfill, so its rows never wait at the gate. The
+        // sabotage lets rows pass unchecked.
         if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
             self.unchecked.insert(relation);
         }
@@ -137,7 +147,8 @@ impl StreamState {
             || self.rewound_table(relation, event, transaction).is_some()
     }
 
-    /// Returns the table's OID and the stage to store, if this row would cause a rewind that the state does not record yet.
+    /// Returns the table's OID and the stage to store, if this row would cause a rewind that the
+    /// state does not record yet.
     fn rewound_table(
         &self,
         relation: u32,
@@ -145,7 +156,8 @@ impl StreamState {
         transaction: &Transaction,
     ) -> Option<(u32, GapStage)> {
         let backfill = self.permit.closed_gaps.get(&relation)?;
-        // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64 bits.
+        // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64
+        // bits.
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
         let stage = backfill.next_stage(snapshot.widen_xid(transaction.xid))?;
         // A rewind needs a row that may be sent: its table is not held, and it precedes the end of
@@ -159,8 +171,9 @@ impl StreamState {
         may_be_sent.then_some((backfill.oid, stage))
     }
 
-    /// Returns whether a row passes the gate: the catalog was checked after its transaction, its relation is not held, and
-    /// no rewind remains to be stored. Otherwise the reader is blocked, and must ask again with the next permit.
+    /// Returns whether a row passes the gate: the catalog was checked after its transaction, its
+    /// relation is not held, and no rewind remains to be stored. Otherwise the reader is
+    /// blocked, and must ask again with the next permit.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -169,8 +182,8 @@ impl StreamState {
         transaction: &Transaction,
     ) -> bool {
         let blocked_since = *self.report.blocked_since.get_or_insert(now);
-        // A check came after the transaction if its snapshot sees the commit. If the commit stays invisible, any check that began
-        // after the timeout is accepted instead.
+        // A check came after the transaction if its snapshot sees the commit. If the commit stays
+        // invisible, any check that began after the timeout is accepted instead.
         let is_checked =
             self.permit.catalog_check.as_ref().is_some_and(|(snapshot, check_began)| {
                 snapshot.sees(snapshot.widen_xid(transaction.xid))
@@ -194,7 +207,8 @@ impl StreamState {
         is_admitted
     }
 
-    /// Whether the table name in a row's `shape` differs from the table's current name. The name is part of the ordering key.
+    /// Whether the table name in a row's `shape` differs from the table's current name. The name is
+    /// part of the ordering key.
     pub fn has_stale_name(&self, relation: u32, shape: &Shape) -> bool {
         let table = self.permit.catalog.as_ref().and_then(|catalog| catalog.tables.get(&relation));
         table.is_some_and(|table| {
@@ -202,7 +216,8 @@ impl StreamState {
         })
     }
 
-    /// Handles an admitted row, and returns the change for the core. Returns `None` if its event is already skipped or dead.
+    /// Handles an admitted row, and returns the change for the core. Returns `None` if its event is
+    /// already skipped or dead.
     pub fn on_insert(
         &mut self,
         relation: u32,
@@ -215,8 +230,9 @@ impl StreamState {
         self.overlap.classify(event, commit_lsn)
     }
 
-    /// Returns the next idle position for the relay, up to the point at which a check has verified the publication.
-    /// It does not wait for the newest position to be verified: on a busy server, positions arrive faster than any check.
+    /// Returns the next idle position for the relay, up to the point at which a check has verified
+    /// the publication. It does not wait for the newest position to be verified: on a busy
+    /// server, positions arrive faster than any check.
     pub fn take_idle_position(&mut self) -> Option<Lsn> {
         let position = self.report.idle_position.min(self.permit.covered_until);
         let is_new = position > self.forwarded;
@@ -224,13 +240,15 @@ impl StreamState {
         is_new.then_some(position)
     }
 
-    /// Returns the position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
-    /// what this connection has received, since the server would believe it and skip events.
+    /// Returns the position to report to the slot if the relay has confirmed `confirmed`. It never
+    /// goes back, and never passes what this connection has received, since the server would
+    /// believe it and skip events.
     ///
     /// `lacks_receipts` is as in [`Permit::slot_position`].
     pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
-        // Another client may have recreated the slot during a reconnect. Until a check has ruled that out, report zero, which the
-        // server ignores. Any other position could move the new slot back to where the old one was, and so hide the replacement.
+        // Another client may have recreated the slot during a reconnect. Until a check has ruled
+        // that out, report zero, which the server ignores. Any other position could move
+        // the new slot back to where the old one was, and so hide the replacement.
         if !self.is_connection_verified() {
             return Lsn::ZERO;
         }

@@ -29,7 +29,8 @@ struct Successor {
     table: Arc<Table>,
     /// The OID of the table that had this one's name before.
     predecessor: u32,
-    /// Whether the predecessor is configured under its new name, and has a backfill of its own to run first.
+    /// Whether the predecessor is configured under its new name, and has a backfill of its own to
+    /// run first.
     follows_backfill: bool,
     /// A WAL position after the migration that replaced the table. It is `None` until the
     /// successor's survey has finished.
@@ -57,8 +58,8 @@ impl Successors {
         }
     }
 
-    /// Decides which targets to withhold, given that all events before `settled` are settled. `wal_end` must have been read after the
-    /// finished surveys began.
+    /// Decides which targets to withhold, given that all events before `settled` are settled.
+    /// `wal_end` must have been read after the finished surveys began.
     pub(super) fn withhold_targets(
         &mut self,
         outcomes: &[(Arc<Table>, SurveyOutcome)],
@@ -99,8 +100,8 @@ impl Successors {
         withheld.flat_map(|it| &it.table.member_oids).copied().collect()
     }
 
-    /// Returns the OIDs of the successor to which `relation` belongs, and of the tables that had its name before. A row of that
-    /// relation follows all their replacements.
+    /// Returns the OIDs of the successor to which `relation` belongs, and of the tables that had
+    /// its name before. A row of that relation follows all their replacements.
     fn lineage(&self, relation: u32) -> BTreeSet<u32> {
         let newest = self.tables.values().find(|it| it.table.member_oids.contains(&relation));
         iter::successors(newest, |it| self.tables.get(&it.predecessor))

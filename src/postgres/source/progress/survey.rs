@@ -3,11 +3,12 @@
 //! The usual result is a [`BackfillExtent`]: a snapshot, and a range of the table's order column.
 //! It takes three steps:
 //!
-//! 1. Wait for the table's current writers. A row that they inserted before the publication covered the table reaches no slot, so the
-//!    backfill must see it.
+//! 1. Wait for the table's current writers. A row that they inserted before the publication covered
+//!    the table reaches no slot, so the backfill must see it.
 //! 2. Take a snapshot and the range of the order column.
-//! 3. Wait for the writers again, so that no row within the range commits after the backfill has read past it. Then measure once
-//!    more, to include the rows that these writers have added below the range.
+//! 3. Wait for the writers again, so that no row within the range commits after the backfill has
+//!    read past it. Then measure once more, to include the rows that these writers have added below
+//!    the range.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,8 +44,9 @@ pub enum SurveyOutcome {
     /// A query failed at the given time.
     Failed(Failure, Instant),
     Target(BackfillExtent),
-    /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot streams them all, the table
-    /// needs no backfill, and its stored progress becomes `progress`, the snapshot that was taken just before the rows were listed.
+    /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot
+    /// streams them all, the table needs no backfill, and its stored progress becomes
+    /// `progress`, the snapshot that was taken just before the rows were listed.
     Inventory {
         progress: Progress,
         end: Lsn,
@@ -65,7 +67,8 @@ pub struct SurveyRequest {
     pub uses_status_column: bool,
 }
 
-/// The state of one survey. It is in step 1 or 2 while `target` is `None`, and in step 3 afterwards.
+/// The state of one survey. It is in step 1 or 2 while `target` is `None`, and in step 3
+/// afterwards.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The writers that the survey waits for, and since when. It is `None` until a wait begins.
@@ -86,8 +89,8 @@ pub enum SurveyStep {
     Inventory,
 }
 
-/// A transaction that holds `RowExclusiveLock` on a relation. An insert takes that lock before it draws from a sequence,
-/// and keeps it until its commit is visible.
+/// A transaction that holds `RowExclusiveLock` on a relation. An insert takes that lock before it
+/// draws from a sequence, and keeps it until its commit is visible.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Writer {
     pub relation: u32,
@@ -125,13 +128,16 @@ impl SurveyRequest {
         }
     }
 
-    /// Whether the backfill may also send the processed rows that follow an unprocessed row of the same key.
+    /// Whether the backfill may also send the processed rows that follow an unprocessed row of the
+    /// same key.
     ///
-    /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row were sent alone, consumers would
-    /// receive an old event last. The sabotage `BackfillRowAlone` causes exactly that.
+    /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row
+    /// were sent alone, consumers would receive an old event last. The sabotage
+    /// `BackfillRowAlone` causes exactly that.
     ///
-    /// Finding the later rows needs an order column that follows the order of the inserts, and `unordered_sequence` is set if its sequence
-    /// does not ensure that. A table with a status column needs no repeats, because `xmin` does not decide what is processed there.
+    /// Finding the later rows needs an order column that follows the order of the inserts, and
+    /// `unordered_sequence` is set if its sequence does not ensure that. A table with a status
+    /// column needs no repeats, because `xmin` does not decide what is processed there.
     pub fn may_repeat_keys(&self) -> bool {
         !self.uses_status_column
             && self.table.order_column.is_some()
@@ -139,7 +145,8 @@ impl SurveyRequest {
             && !sabotage::active(Fault::BackfillRowAlone)
     }
 
-    /// Whether a survey for this request also serves `other`. If not, the table has changed and the survey starts over.
+    /// Whether a survey for this request also serves `other`. If not, the table has changed and the
+    /// survey starts over.
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         let ours = &self.table;
         let theirs = &other.table;
@@ -180,8 +187,8 @@ impl Survey {
         }
     }
 
-    /// Handles a measurement. The one in step 2 starts the second wait, or ends the survey if it found no rows. The one in step 3
-    /// completes the target.
+    /// Handles a measurement. The one in step 2 starts the second wait, or ends the survey if it
+    /// found no rows. The one in step 3 completes the target.
     pub fn on_measured(&mut self, found: BackfillExtent) -> SurveyOutcome {
         let Some(target) = self.target.take() else {
             if found.is_empty() {
@@ -192,13 +199,15 @@ impl Survey {
             return SurveyOutcome::Running;
         };
 
-        // The writers that have just ended may have rows below the range, so extend it downwards if any rows were found.
+        // The writers that have just ended may have rows below the range, so extend it downwards if
+        // any rows were found.
         let lowest = found.range.map_or(i64::MAX, |(first, _)| first);
         SurveyOutcome::Target(BackfillExtent {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
             // This says whether some rows to send have no value in the order column.
             has_unordered: found.has_unordered || target.has_unordered,
-            // Every transaction that can have inserted a row within the range has an ID below this one.
+            // Every transaction that can have inserted a row within the range has an ID below this
+            // one.
             writers_before: found.writers_before,
             ..target
         })
@@ -206,7 +215,8 @@ impl Survey {
 }
 
 impl Writers {
-    /// Selects those of the `current` writers that write to `table`, or to one of its partitions or inheritance children.
+    /// Selects those of the `current` writers that write to `table`, or to one of its partitions or
+    /// inheritance children.
     fn of(table: &Table, current: &[Writer]) -> Self {
         Self(
             current
@@ -217,8 +227,8 @@ impl Writers {
         )
     }
 
-    /// Forgets the writers that have ended. One that has disappeared may have run `PREPARE TRANSACTION` instead, so the
-    /// table's prepared transactions are then waited for too.
+    /// Forgets the writers that have ended. One that has disappeared may have run `PREPARE
+    /// TRANSACTION` instead, so the table's prepared transactions are then waited for too.
     fn update(&mut self, table: &Table, current: &[Writer]) {
         let may_be_prepared =
             self.0.iter().any(|writer| writer.pid.is_some() && !current.contains(writer));

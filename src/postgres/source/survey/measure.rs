@@ -1,7 +1,9 @@
-//! Runs the queries with which a background survey measures a pinned table's unprocessed rows. It produces one of:
+//! Runs the queries with which a background survey measures a pinned table's unprocessed rows. It
+//! produces one of:
 //!
 //! - The target of a backfill.
-//! - An *inventory*, for a table that cannot be backfilled: the hashes of the rows, to compare with those that the slot streams.
+//! - An *inventory*, for a table that cannot be backfilled: the hashes of the rows, to compare with
+//!   those that the slot streams.
 
 use std::time::Duration;
 
@@ -23,8 +25,9 @@ struct UnprocessedRange {
     is_same_table: bool,
     /// The statement's snapshot, which becomes the table's progress after the backfill.
     progress: Progress,
-    /// A status column can be configured with one value for unsent rows and one for sent rows. These are the rows with any third value,
-    /// such as `RETRY`. It is `None` unless a status column defines which rows are processed.
+    /// A status column can be configured with one value for unsent rows and one for sent rows.
+    /// These are the rows with any third value, such as `RETRY`. It is `None` unless a status
+    /// column defines which rows are processed.
     leftovers: Option<Leftovers>,
     /// The lowest value of the order column to send.
     first: Option<i64>,
@@ -33,16 +36,19 @@ struct UnprocessedRange {
     /// Whether the order column is NULL in some row.
     has_unordered: bool,
     count: u64,
-    /// Whether the backfill *repeats keys*: after an unprocessed row, it also sends the later, processed rows of the same key.
+    /// Whether the backfill *repeats keys*: after an unprocessed row, it also sends the later,
+    /// processed rows of the same key.
     ///
-    /// Whether a row is processed depends on the ID of the transaction that wrote it. Without a value in an `xid` column, that ID is taken
-    /// from `xmin`, which an update changes. An old row can thus look unprocessed.
-    /// If that row were sent alone, consumers would receive an old event last.
+    /// Whether a row is processed depends on the ID of the transaction that wrote it. Without a
+    /// value in an `xid` column, that ID is taken from `xmin`, which an update changes. An old
+    /// row can thus look unprocessed. If that row were sent alone, consumers would receive an
+    /// old event last.
     repeats_keys: bool,
 }
 
-/// A backfill with more unprocessed rows than this does not repeat keys. To find the keys to repeat, the query of each page may
-/// have to aggregate all unprocessed rows, which would take too long.
+/// A backfill with more unprocessed rows than this does not repeat keys. To find the keys to
+/// repeat, the query of each page may have to aggregate all unprocessed rows, which would take too
+/// long.
 const MAX_REPEATING_ROWS: u32 = 200_000;
 /// An inventory must fit into one page of this size. The large values of an event are not read.
 const INVENTORY_LIMITS: PageLimits =
@@ -51,7 +57,8 @@ const INVENTORY_LIMITS: PageLimits =
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl SurveyRequest {
-    /// Measures the target. It uses one statement, so that the range includes every row that the snapshot sees.
+    /// Measures the target. It uses one statement, so that the range includes every row that the
+    /// snapshot sees.
     pub(super) async fn measure_target(
         &self,
         session: &SqlSession,
@@ -62,7 +69,8 @@ impl SurveyRequest {
         let leftovers =
             if self.uses_status_column { Leftovers::sql(table) } else { "NULL".to_owned() };
         let xid = table.xid_and_order_sql().map_or("NULL".to_owned(), |(xid, _)| xid);
-        // Keys are repeated if the table allows it, the rows are few enough, and some row has an order value but no `xid`.
+        // Keys are repeated if the table allows it, the rows are few enough, and some row has an
+        // order value but no `xid`.
         let repeats_keys = format!(
             "({} AND count(*) <= {MAX_REPEATING_ROWS} AND bool_or({xid} IS NULL AND {order} IS NOT NULL)) IS TRUE",
             self.may_repeat_keys()
@@ -70,7 +78,8 @@ impl SurveyRequest {
 
         let name = table.name.sql();
         let has_same_names = table.require_names_sql(&self.unprocessed_condition);
-        // If keys are repeated, the range extends to the table's last row, whether or not that is processed.
+        // If keys are repeated, the range extends to the table's last row, whether or not that is
+        // processed.
         let sql = format!(
             "SELECT {} AS is_same_server, {} AND {has_same_names} AS is_same_table, {} AS progress, {leftovers} AS leftovers, min({order})::bigint AS first,
                     CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint AS last,
@@ -99,7 +108,8 @@ impl SurveyRequest {
         })
     }
 
-    /// Lists the hashes of the unprocessed rows, or returns [`SurveyOutcome::TooManyRows`] if they do not fit into one page.
+    /// Lists the hashes of the unprocessed rows, or returns [`SurveyOutcome::TooManyRows`] if they
+    /// do not fit into one page.
     pub(super) async fn take_inventory(
         &self,
         session: &SqlSession,
@@ -108,7 +118,8 @@ impl SurveyRequest {
         let progress = Progress::now(session).await?;
         // A page needs a sort key for each row, but an inventory may have any order.
         let sort_key = "row_number() OVER ()";
-        // A page can also select a value by which a row is found again to set its status column. An inventory sets none.
+        // A page can also select a value by which a row is found again to set its status column. An
+        // inventory sets none.
         let row_identity = None;
         let rows = format!(
             "{} WHERE {} LIMIT {}",
@@ -123,7 +134,8 @@ impl SurveyRequest {
             return Ok(SurveyOutcome::TooManyRows);
         }
 
-        // The slot streams these rows before `end`, if at all. Without rows, there is nothing to wait for, so `end` is LSN 0.
+        // The slot streams these rows before `end`, if at all. Without rows, there is nothing to
+        // wait for, so `end` is LSN 0.
         let end = if page.rows.is_empty() {
             Default::default()
         } else {

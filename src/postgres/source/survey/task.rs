@@ -1,6 +1,8 @@
-//! Runs a batch of surveys on one connection. Each table proceeds as soon as its own writers have ended.
+//! Runs a batch of surveys on one connection. Each table proceeds as soon as its own writers have
+//! ended.
 //!
-//! The *requester*, [`Surveys`](super::Surveys), spawns one such task for each batch, and reads the outcomes from the shared jobs.
+//! The *requester*, [`Surveys`](super::Surveys), spawns one such task for each batch, and reads the
+//! outcomes from the shared jobs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,8 @@ pub(super) struct SurveyRunner {
     pub(super) application_name: String,
     /// Detects a restart or failover of the server, which fails the surveys.
     pub(super) server_run: ServerRun,
-    /// The task signals this after it has updated the jobs' outcomes, so that the requester reads them again.
+    /// The task signals this after it has updated the jobs' outcomes, so that the requester reads
+    /// them again.
     pub(super) changed: Arc<Notify>,
 }
 
@@ -42,7 +45,8 @@ struct RunningSurvey {
 }
 
 impl SurveyRunner {
-    /// Runs the jobs to their end. If the connection fails, every unfinished job gets that failure as its outcome.
+    /// Runs the jobs to their end. If the connection fails, every unfinished job gets that failure
+    /// as its outcome.
     pub(super) async fn run(self, jobs: Vec<Arc<SurveyJob>>) {
         let mut unfinished =
             jobs.into_iter().map(|job| RunningSurvey { job, survey: Survey::default() }).collect();
@@ -54,7 +58,8 @@ impl SurveyRunner {
         }
     }
 
-    /// Advances the surveys until each has ended or was canceled, and removes those from `unfinished`.
+    /// Advances the surveys until each has ended or was canceled, and removes those from
+    /// `unfinished`.
     async fn run_to_completion(&self, unfinished: &mut Vec<RunningSurvey>) -> Result<(), Failure> {
         let session = connect(&self.settings, &self.application_name).await?;
         let began = Instant::now();
@@ -86,7 +91,8 @@ impl SurveyRunner {
 }
 
 impl RunningSurvey {
-    /// Runs the survey's next step, and returns its outcome so far. `writers` are the current writers of all tables.
+    /// Runs the survey's next step, and returns its outcome so far. `writers` are the current
+    /// writers of all tables.
     async fn step(
         &mut self,
         session: &SqlSession,
@@ -99,7 +105,8 @@ impl RunningSurvey {
             SurveyStep::Measure => {
                 Ok(self.survey.on_measured(request.measure_target(session, server_run).await?))
             }
-            // For a table that cannot be backfilled automatically, this lists the hashes of its unprocessed rows.
+            // For a table that cannot be backfilled automatically, this lists the hashes of its
+            // unprocessed rows.
             SurveyStep::Inventory => request.take_inventory(session, server_run).await,
         }
     }

@@ -1,7 +1,8 @@
 //! Tracks when the WAL reader or the guard last had contact with the server.
 //!
-//! Behind a hanging proxy, the replication connection stays open although the server times it out and gives the slot to
-//! a standby instance. The relay therefore stops sending after half of `wal_sender_timeout` without contact.
+//! Behind a hanging proxy, the replication connection stays open although the server times it out
+//! and gives the slot to a standby instance. The relay therefore stops sending after half of
+//! `wal_sender_timeout` without contact.
 
 use std::time::Duration;
 
@@ -40,8 +41,9 @@ impl ServerContact {
         self.response = Some(now);
     }
 
-    /// Records replication data with the server's timestamp `sent_micros`. Data can wait in socket buffers for minutes, so
-    /// the time of contact advances only as much as that timestamp has, and never beyond `now`.
+    /// Records replication data with the server's timestamp `sent_micros`. Data can wait in socket
+    /// buffers for minutes, so the time of contact advances only as much as that timestamp has,
+    /// and never beyond `now`.
     pub(super) fn on_data(&mut self, sent_micros: i64, now: Instant) {
         let sent_at = match self.data {
             Some(previous) => {
@@ -54,8 +56,9 @@ impl ServerContact {
         self.data = Some(SendTime { local: sent_at, server_micros: sent_micros });
     }
 
-    /// Returns the deadlines that follow from the latest contact on either connection. Returns `None` if the server never times the
-    /// replication connection out, or if no query has been answered yet.
+    /// Returns the deadlines that follow from the latest contact on either connection. Returns
+    /// `None` if the server never times the replication connection out, or if no query has been
+    /// answered yet.
     pub(super) fn deadlines(&self, wal_sender_timeout: Duration) -> Option<ContactDeadlines> {
         if wal_sender_timeout.is_zero() {
             return None;
@@ -84,9 +87,11 @@ mod tests {
         };
         contact.on_response(start);
 
-        // All times are seconds, and `sent` is by the server's clock. The deadline is 30 s after the last contact. The second
-        // message was buffered: it is read 19 s after the first, but counts as only 2 s later. The third was sent 22 s after
-        // the second, and counts as contact at 25 s. The fourth has a timestamp far ahead, so it counts from when it is read.
+        // All times are seconds, and `sent` is by the server's clock. The deadline is 30 s after
+        // the last contact. The second message was buffered: it is read 19 s after the
+        // first, but counts as only 2 s later. The third was sent 22 s after the second,
+        // and counts as contact at 25 s. The fourth has a timestamp far ahead, so it counts from
+        // when it is read.
         for (sent, read, expected) in [(500, 1, 31), (502, 20, 33), (524, 25, 55), (900, 26, 56)] {
             contact.on_data(sent * 1_000_000, at(read));
             assert_eq!(deadline(&contact), at(expected));

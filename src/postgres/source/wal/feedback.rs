@@ -1,12 +1,15 @@
-//! Decides when the WAL reader sends a status update (a *report* in this module, unrelated to the reader's report to the guard), and when its connection has timed out.
+//! Decides when the WAL reader sends a status update (a *report* in this module, unrelated to the
+//! reader's report to the guard), and when its connection has timed out.
 //!
-//! A walsender can be silent for minutes while it decodes changes that are not published, so a lack of data proves
-//! nothing. The connection times out only if a requested reply does not arrive. Only the timer requests replies, never the
-//! answer to a keepalive, because the two sides would then answer each other forever.
+//! A walsender can be silent for minutes while it decodes changes that are not published, so a lack
+//! of data proves nothing. The connection times out only if a requested reply does not arrive. Only
+//! the timer requests replies, never the answer to a keepalive, because the two sides would then
+//! answer each other forever.
 //!
-//! A walsender cannot reply while it works through spill files, and after a reconnect it would start that work again. The
-//! timeout therefore restarts whenever an SQL query shows that the walsender is busy. Such a query is not always
-//! conclusive, so the timeout also doubles with each session that times out at the same position.
+//! A walsender cannot reply while it works through spill files, and after a reconnect it would
+//! start that work again. The timeout therefore restarts whenever an SQL query shows that the
+//! walsender is busy. Such a query is not always conclusive, so the timeout also doubles with each
+//! session that times out at the same position.
 
 use std::time::Duration;
 
@@ -106,8 +109,8 @@ impl Feedback {
         self.reply_requested_at = self.reply_requested_at.map(|requested_at| requested_at.max(at));
     }
 
-    /// Whether the outstanding reply is overdue, for a stream that has reached `position`. `earlier` counts the timeouts of the
-    /// preceding sessions, which extend this one's.
+    /// Whether the outstanding reply is overdue, for a stream that has reached `position`.
+    /// `earlier` counts the timeouts of the preceding sessions, which extend this one's.
     pub(super) fn has_timed_out(
         &self,
         earlier: TimeoutHistory,
@@ -119,7 +122,8 @@ impl Feedback {
         now >= requested_at + self.reply_timeout * backoff_factor
     }
 
-    /// Returns the report that is due, if any. `has_update` says that the position has advanced or the server wants a report.
+    /// Returns the report that is due, if any. `has_update` says that the position has advanced or
+    /// the server wants a report.
     pub(super) fn due(&self, has_update: bool, now: Instant) -> DueFeedback {
         let since_report = now.duration_since(self.last_report_at);
         if since_report >= self.interval {

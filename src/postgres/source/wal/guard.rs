@@ -1,10 +1,12 @@
-//! The *guard* is the task that drives the [`Tracker`]. It runs the tracker's *checks*, the queries that verify the catalog
-//! and store the progress, on an ordinary SQL connection, and passes the resulting permits to the WAL reader.
+//! The *guard* is the task that drives the [`Tracker`]. It runs the tracker's *checks*, the queries
+//! that verify the catalog and store the progress, on an ordinary SQL connection, and passes the
+//! resulting permits to the WAL reader.
 //!
-//! It also detects a shutdown. A server in fast shutdown waits until its walsenders' clients have confirmed everything, and
-//! a relay with a full window does not notice, because it is not reading. However, the server ends the guard's connection
-//! (SQLSTATE 57P01) and refuses a new one (57P03). A smart shutdown silently waits for ordinary connections too, so the
-//! guard renews its connection periodically.
+//! It also detects a shutdown. A server in fast shutdown waits until its walsenders' clients have
+//! confirmed everything, and a relay with a full window does not notice, because it is not reading.
+//! However, the server ends the guard's connection (SQLSTATE 57P01) and refuses a new one (57P03).
+//! A smart shutdown silently waits for ordinary connections too, so the guard renews its connection
+//! periodically.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,12 +47,14 @@ pub(super) struct Guard {
     tracker: Tracker,
     /// The tracker's output, such as the next query, permit and wake-up time.
     effects: Effects,
-    /// Runs the tracker's queries. Its field `owned` has the handle for writing the stored state, and is `None` if the session stores none.
+    /// Runs the tracker's queries. Its field `owned` has the handle for writing the stored state,
+    /// and is `None` if the session stores none.
     queries: Queries,
 }
 
 impl Guard {
-    /// Creates the guard and issues the first permit. `owned` is `None` if the session stores no state. Otherwise it consists of:
+    /// Creates the guard and issues the first permit. `owned` is `None` if the session stores no
+    /// state. Otherwise it consists of:
     ///
     /// - the handle through which this session writes the stored state;
     /// - the description of the outbox tables from which that state was derived;
@@ -73,19 +77,22 @@ impl Guard {
             source: source.clone(),
             role: settings.user.clone(),
             interval: *interval,
-            // If this snapshot is set, the session streams only up to it, and the relay then switches to polling.
+            // If this snapshot is set, the session streams only up to it, and the relay then
+            // switches to polling.
             drain: drain.clone(),
         };
 
         // The tracker gets a copy of the state, and the query runner gets the right to write it.
         let split = |(owner, catalog, overlap): (StateOwner, Catalog, BackfillOverlap)| {
             let state = owner.state().clone();
-            // These are the transactions in which the relay wrote its state, which the tracker must not mistake for new outbox rows.
+            // These are the transactions in which the relay wrote its state, which the tracker must
+            // not mistake for new outbox rows.
             let own_transactions = owner.transactions().clone();
             // Surveys measure backfills in the background, and request a check through this signal.
             let changed = Arc::clone(&link.immediate_check);
-            // `holder.server_run` identifies the run of the server during which this session took over the state. A survey fails if the
-            // server has restarted or failed over since then.
+            // `holder.server_run` identifies the run of the server during which this session took
+            // over the state. A survey fails if the server has restarted or failed over
+            // since then.
             let surveys =
                 Surveys::new(settings, application_name, &owner.holder.server_run, changed);
             (OwnedState { state, own_transactions, catalog, overlap }, (owner, surveys))
@@ -105,7 +112,8 @@ impl Guard {
         guard
     }
 
-    /// Runs checks until `close` requests a clean stop. It then stores the final progress, and replies with the position to confirm.
+    /// Runs checks until `close` requests a clean stop. It then stores the final progress, and
+    /// replies with the position to confirm.
     pub(super) async fn run(
         mut self,
         session: SqlSession,
@@ -127,8 +135,9 @@ impl Guard {
         }
     }
 
-    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session is *fenced*: it may no longer
-    /// write the state, because another session has taken over or the server has restarted.
+    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session
+    /// is *fenced*: it may no longer write the state, because another session has taken over or
+    /// the server has restarted.
     async fn run_until_fenced(&mut self, mut session: SqlSession) {
         loop {
             match self.check_until_renewal(&session).await {
@@ -143,7 +152,8 @@ impl Guard {
                         session = renewed;
                         continue;
                     }
-                    // The login failed, for example at `max_connections`. Keep the old connection, because the reader needs the checks.
+                    // The login failed, for example at `max_connections`. Keep the old connection,
+                    // because the reader needs the checks.
                     Err(failure) if failure.error_code() != Some(CANNOT_CONNECT_NOW) => continue,
                     // The server is shutting down.
                     Err(_) => {}
@@ -158,7 +168,8 @@ impl Guard {
     /// Runs checks until `session` is due for renewal.
     async fn check_until_renewal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
-        // Keep lock waits short, because the reader may be waiting for the next check. The other timeouts stay as they are.
+        // Keep lock waits short, because the reader may be waiting for the next check. The other
+        // timeouts stay as they are.
         let limits = Limits::INHERITED.with_lock(Duration::from_millis(500));
         session.set_limits("setting `lock_timeout`", limits).await?;
 
@@ -200,11 +211,13 @@ impl Guard {
         }
     }
 
-    /// Runs the check that is due, if any. In the same round trip, it first finds out three things for the reader and the relay:
+    /// Runs the check that is due, if any. In the same round trip, it first finds out three things
+    /// for the reader and the relay:
     ///
     /// - whether `synchronous_standby_names` matches the relay, which must then disconnect;
     /// - where the WAL ends, to compare the slot's lag with the WAL budget;
-    /// - whether a walsender that has not answered the reader is busy decoding, which extends the reader's timeout.
+    /// - whether a walsender that has not answered the reader is busy decoding, which extends the
+    ///   reader's timeout.
     async fn check(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.effects.query.is_none() {
             return Ok(());
@@ -212,7 +225,8 @@ impl Guard {
         let link = Arc::clone(&self.link);
         let subscription = Arc::clone(&self.subscription);
         let probe = async {
-            // This is the walsender's process ID while it owes the reader a reply, and otherwise `None`.
+            // This is the walsender's process ID while it owes the reader a reply, and otherwise
+            // `None`.
             let pid = *link.silent_walsender.lock();
             let now = Instant::now();
             let probe = WalsenderSample::read(session, &subscription.application_name, pid).await?;
@@ -232,15 +246,17 @@ impl Guard {
         Ok(())
     }
 
-    /// Gives the tracker the current positions and then `input`, and passes its permit on to the reader.
+    /// Gives the tracker the current positions and then `input`, and passes its permit on to the
+    /// reader.
     fn step(&mut self, input: Input) {
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
-        // The relay sends events only while it has had recent contact with the server, because after a long silence, a standby instance
-        // may have taken over the slot. `on_response` records the time of a contact.
+        // The relay sends events only while it has had recent contact with the server, because
+        // after a long silence, a standby instance may have taken over the slot.
+        // `on_response` records the time of a contact.
         //
-        // A login that is refused because of a shutdown counts as contact, since no standby can connect either. Any other refusal, such
-        // as at `max_connections`, does not count.
+        // A login that is refused because of a shutdown counts as contact, since no standby can
+        // connect either. Any other refusal, such as at `max_connections`, does not count.
         let is_contact = match &input {
             Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
@@ -259,7 +275,8 @@ impl Guard {
             self.link.permit.send_replace(permit);
         }
         if std::mem::take(&mut self.effects.has_written_state) {
-            // The new state may count more rows as processed, so wake the background task that sets their status column.
+            // The new state may count more rows as processed, so wake the background task that sets
+            // their status column.
             self.link.rows_processed.notify_one();
         }
     }
@@ -273,8 +290,9 @@ impl Guard {
                     return session;
                 }
                 Err(failure) => {
-                    // A server that is starting up refuses with the same code. However, a restart would have ended the replication
-                    // connection, and with it this session, so here the code means a shutdown.
+                    // A server that is starting up refuses with the same code. However, a restart
+                    // would have ended the replication connection, and with it
+                    // this session, so here the code means a shutdown.
                     let is_unreported = self.link.shutting_down_since.borrow().is_none();
                     if is_unreported && failure.error_code() == Some(CANNOT_CONNECT_NOW) {
                         warn!("the server is shutting down");

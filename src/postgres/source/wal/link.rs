@@ -1,4 +1,5 @@
-//! Holds the state that the WAL reader's thread, the guard and the relay share. It only carries messages between them.
+//! Holds the state that the WAL reader's thread, the guard and the relay share. It only carries
+//! messages between them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -21,28 +22,33 @@ pub(super) struct Link {
     pub(super) report: Mutex<StreamReport>,
     /// Asks the guard to check the catalog and store the progress soon.
     pub(super) routine_check: Notify,
-    /// Asks the guard to do so without delay. A survey also notifies this when it finishes, so that the guard takes its result.
+    /// Asks the guard to do so without delay. A survey also notifies this when it finishes, so
+    /// that the guard takes its result.
     pub(super) immediate_check: Arc<Notify>,
     /// The iteration count of the reader's loop, for the liveness probe.
     pub(super) reader_iterations: AtomicU64,
     /// When the reader last knew that it holds the slot.
     pub(super) alive_at: Mutex<Option<Now>>,
-    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the stream.
+    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the
+    /// stream.
     pub(super) unsendable_commit: OnceLock<Lsn>,
-    /// The walsender's process ID while the reader waits for its reply to a status update, and otherwise `None`.
+    /// The walsender's process ID while the reader waits for its reply to a status update, and
+    /// otherwise `None`.
     pub(super) silent_walsender: Mutex<Option<i32>>,
     /// Whether the reader timed out waiting for a reply.
     pub(super) has_timed_out: AtomicBool,
 
     // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
-    /// The end of the WAL, and the *WAL budget*: how much WAL the slot may retain during an outage before the relay parks events.
-    /// This is `None` if there is no budget, or if the guard has not queried the WAL's end yet.
+    /// The end of the WAL, and the *WAL budget*: how much WAL the slot may retain during an outage
+    /// before the relay parks events. This is `None` if there is no budget, or if the guard
+    /// has not queried the WAL's end yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
-    /// The time of the guard's latest query, if it showed that `silent_walsender` was busy decoding. This extends the reader's timeout.
+    /// The time of the guard's latest query, if it showed that `silent_walsender` was busy
+    /// decoding. This extends the reader's timeout.
     pub(super) walsender_busy_at: Mutex<Option<Instant>>,
-    /// Whether `synchronous_standby_names` matches the relay. The reader then disconnects, because the server would treat a commit
-    /// that the relay has confirmed as safely replicated.
+    /// Whether `synchronous_standby_names` matches the relay. The reader then disconnects, because
+    /// the server would treat a commit that the relay has confirmed as safely replicated.
     pub(super) is_synchronous: AtomicBool,
     /// Since when the server has been shutting down, if it is.
     pub(super) shutting_down_since: watch::Sender<Option<Instant>>,
@@ -51,9 +57,10 @@ pub(super) struct Link {
 
     /// When the server was last reachable. Both the reader and the guard update it.
     pub(super) contact: Mutex<ServerContact>,
-    /// The receipts that could not be written, and whose loss the stored state does not record yet. While there are any, the reader's
-    /// tagged positions are 2 bytes short instead of 1, so that the next process can learn of the loss from the slot. The guard sets this
-    /// field when it starts, if the session stores state.
+    /// The receipts that could not be written, and whose loss the stored state does not record
+    /// yet. While there are any, the reader's tagged positions are 2 bytes short instead of 1,
+    /// so that the next process can learn of the loss from the slot. The guard sets this field
+    /// when it starts, if the session stores state.
     pub(super) discarded_receipts: OnceLock<DiscardedReceipts>,
 }
 
@@ -62,7 +69,8 @@ impl Link {
         Self { permit: watch::Sender::new(Arc::new(permit)), ..Self::default() }
     }
 
-    /// Updates `report` from the reader's state, and wakes the guard if the reader has requested a check.
+    /// Updates `report` from the reader's state, and wakes the guard if the reader has requested a
+    /// check.
     pub(super) fn share_report(&self, stream: &mut StreamState) {
         let request = stream.share_report(&mut self.report.lock());
         match request {
@@ -82,7 +90,8 @@ impl Link {
             match since {
                 None => changed.await,
                 Some(since) => {
-                    // The guard resets `shutting_down_since` if it can connect again, and the wait then starts over.
+                    // The guard resets `shutting_down_since` if it can connect again, and the wait
+                    // then starts over.
                     let has_grace_expired = timeout_at(since + grace, changed).await.is_err();
                     if has_grace_expired {
                         return;

@@ -1,4 +1,5 @@
-//! Runs the tracker's queries on the WAL guard's SQL session, and converts their results into the tracker's responses.
+//! Runs the tracker's queries on the WAL guard's SQL session, and converts their results into the
+//! tracker's responses.
 
 use std::sync::Arc;
 
@@ -14,15 +15,17 @@ use crate::postgres::store::{StateFormat, StateOwner, relays};
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
 
-/// Sums the statistics counters of inserted and updated rows over the relations with the OIDs in `$1`.
+/// Sums the statistics counters of inserted and updated rows over the relations with the OIDs in
+/// `$1`.
 const WRITTEN_ROWS_SQL: &str = "\
 SELECT coalesce(sum(pg_stat_get_tuples_inserted(it) + pg_stat_get_tuples_updated(it)), 0)::bigint
 FROM unnest($1::bigint[]::oid[]) AS it";
 
 /// Samples the slot `$1` and the server's next transaction ID.
 ///
-/// `ended` is the snapshot's `xmax`, which is one past the newest transaction that has ended. Running transactions can have higher
-/// IDs. `age` returns the distance from `ended` to the next ID without assigning one, so their sum is the next ID.
+/// `ended` is the snapshot's `xmax`, which is one past the newest transaction that has ended.
+/// Running transactions can have higher IDs. `age` returns the distance from `ended` to the next ID
+/// without assigning one, so their sum is the next ID.
 const SLOT_SAMPLE_SQL: &str = "\
 SELECT ended::text::bigint + age(xid(ended)) AS next_xid, pg_current_wal_lsn() AS wal_end,
        confirmed_flush_lsn AS confirmed, restart_lsn AS restart,
@@ -35,8 +38,9 @@ LEFT JOIN pg_replication_slots ON slot_name = $1::text::name";
 pub(super) struct Queries {
     /// The session's inputs: the server, the slot and the tables to read.
     pub(super) subscription: Arc<Subscription>,
-    /// The right to write the stored state, and the background surveys that measure backfills. It is `None` if the session
-    /// stores nothing, because its slot is temporary or its state has the legacy format 0.
+    /// The right to write the stored state, and the background surveys that measure backfills. It
+    /// is `None` if the session stores nothing, because its slot is temporary or its state has
+    /// the legacy format 0.
     pub(super) owned: Option<(StateOwner, Surveys)>,
 }
 
@@ -69,8 +73,9 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
-                // A session that takes over raises the stored epoch, which fences this one. `has_epoch_sql` is the condition that the
-                // stored epoch is still this session's.
+                // A session that takes over raises the stored epoch, which fences this one.
+                // `has_epoch_sql` is the condition that the stored epoch is still
+                // this session's.
                 let (snapshot, is_still_owner) =
                     read_snapshot(session, &owner.holder.has_epoch_sql()).await?;
                 if !is_still_owner {
@@ -79,8 +84,9 @@ impl Queries {
                 Response::Snapshot(snapshot)
             }
             Query::Catalog { current, known } => {
-                // A catalog describes the configured tables, and also those with the `known` OIDs, which are in the stored state but may
-                // no longer be configured. The response is `None` if the `current` catalog is still valid.
+                // A catalog describes the configured tables, and also those with the `known` OIDs,
+                // which are in the stored state but may no longer be configured.
+                // The response is `None` if the `current` catalog is still valid.
                 if current.is_stale(session, source).await? {
                     Response::Catalog(Some(Catalog::read(session, source, known).await?))
                 } else {
@@ -89,7 +95,8 @@ impl Queries {
             }
             Query::Survey { state, tables } => {
                 let (_, surveys) = owned?;
-                // This starts or continues the surveys of `tables`, cancels all others, and returns the outcomes so far.
+                // This starts or continues the surveys of `tables`, cancels all others, and returns
+                // the outcomes so far.
                 Response::Surveys(surveys.sync(&state, tables))
             }
             Query::Slot => {
@@ -103,7 +110,8 @@ impl Queries {
                         .ok_or_else(|| Failure::transient(error_context))?,
                 )
             }
-            // The response is the first thing that the publication omits, or `None` if it covers all tables.
+            // The response is the first thing that the publication omits, or `None` if it covers
+            // all tables.
             Query::Coverage => Response::Coverage(
                 verified_coverage(&self.subscription, session).await?.omissions.into_iter().next(),
             ),
@@ -112,13 +120,15 @@ impl Queries {
                 owner.update(session, |state| change.apply(state)).await?;
                 Response::Written {
                     state: owner.state().clone(),
-                    // These are the transactions in which the relay has written its state. The tracker must distinguish them from the
-                    // application's transactions, which may have added outbox rows.
+                    // These are the transactions in which the relay has written its state. The
+                    // tracker must distinguish them from the application's
+                    // transactions, which may have added outbox rows.
                     own_transactions: owner.transactions().clone(),
                 }
             }
             Query::WalEnd => Response::WalEnd(functions::wal_end(session).await?),
-            // Find out whether `init` has migrated the stored state from the legacy format 0, in which the relay stores no progress.
+            // Find out whether `init` has migrated the stored state from the legacy format 0, in
+            // which the relay stores no progress.
             Query::Format => {
                 let format =
                     StateFormat::read(session, source.slot.as_deref().unwrap_or_default()).await?;
@@ -128,8 +138,8 @@ impl Queries {
     }
 }
 
-/// Reads a snapshot and the end of the WAL, and returns them with the value of the SQL `condition`. The snapshot is the
-/// statement's own, so every commit that it sees precedes that end.
+/// Reads a snapshot and the end of the WAL, and returns them with the value of the SQL `condition`.
+/// The snapshot is the statement's own, so every commit that it sees precedes that end.
 pub async fn read_snapshot(
     session: &SqlSession,
     condition: &str,
@@ -144,8 +154,8 @@ pub async fn read_snapshot(
     row.map(|row| (row.snapshot, row.holds)).ok_or_else(|| Failure::transient(error_context))
 }
 
-/// Finds out what the publication omits. A table that is created or dropped between two statements can look like an
-/// omission, so any omission is verified with a second read.
+/// Finds out what the publication omits. A table that is created or dropped between two statements
+/// can look like an omission, so any omission is verified with a second read.
 async fn verified_coverage(
     subscription: &Subscription,
     session: &SqlSession,

@@ -1,12 +1,13 @@
 //! Runs the thread that owns the replication socket.
 //!
-//! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for room in the window or
-//! for the relay lasts longer than a [`TICK`]. Between the waits, the reader sends the status updates that report the
-//! confirmed position and keep the connection alive. It also shares its positions with the guard, and obeys its permit.
+//! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for
+//! room in the window or for the relay lasts longer than a [`TICK`]. Between the waits, the reader
+//! sends the status updates that report the confirmed position and keep the connection alive. It
+//! also shares its positions with the guard, and obeys its permit.
 //!
-//! The reader's `progress` is its `StreamState`, which applies the permit, decides which position may
-//! be confirmed, and knows the current protocol. Its `feedback` schedules the status updates and
-//! times the server's replies. Its `link` is the state that it shares with the guard.
+//! The reader's `progress` is its `StreamState`, which applies the permit, decides which position
+//! may be confirmed, and knows the current protocol. Its `feedback` schedules the status updates
+//! and times the server's replies. Its `link` is the state that it shares with the guard.
 //!
 //! The child modules hold the other methods of [`Reader`]:
 //!
@@ -16,7 +17,8 @@
 //! | `status` | `send_status_if_due` sends status updates, and `on_reading_paused` tests a connection that is not being read |
 //! | `streamed` | `reconnect` changes the pgoutput protocol. `on_decoding_error` *falls back* from protocol 2 to 1, or else fails |
 //!
-//! With protocol 1, the server sends a transaction only after its commit. With protocol 2, it sends a large one while that is still open.
+//! With protocol 1, the server sends a transaction only after its commit. With protocol 2, it sends
+//! a large one while that is still open.
 
 mod commit_rate;
 mod messages;
@@ -49,15 +51,18 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Change};
 
-/// The longest single wait. It bounds the delay of a status update, and of the reaction to a stop request.
+/// The longest single wait. It bounds the delay of a status update, and of the reaction to a stop
+/// request.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the server may take to answer the end of the stream.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The walsender counts as behind if it sends a transaction more than this long after its commit.
 const BACKLOG_THRESHOLD_MICROS: i64 = 50_000;
-/// Once this many changes are buffered, they are sent to the relay without waiting for their commit.
+/// Once this many changes are buffered, they are sent to the relay without waiting for their
+/// commit.
 const MAX_CHANGES_AWAITING_COMMIT: usize = 16;
-/// How often the reader tries to send the changes that it had read before the stream broke. Each try takes up to a tick.
+/// How often the reader tries to send the changes that it had read before the stream broke. Each
+/// try takes up to a tick.
 const FINAL_SEND_ATTEMPTS: u32 = 10;
 
 /// The reader's ends of its channels.
@@ -88,7 +93,8 @@ pub(super) struct Reader {
     logical_messages: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
-    /// The pgoutput protocol at the last update of the metrics. It is compared with the current one to count fallbacks.
+    /// The pgoutput protocol at the last update of the metrics. It is compared with the current
+    /// one to count fallbacks.
     protocol: Protocol,
     channels: Channels,
     /// The timers for status updates and for the server's replies.
@@ -102,9 +108,11 @@ pub(super) struct Reader {
     transaction: Option<OpenTransaction>,
     /// The changes that are decoded, but not yet sent to the relay.
     changes: Vec<Change>,
-    /// Rate limits for the warnings about ignored changes, by relation OID (0 for logical messages) and operation.
+    /// Rate limits for the warnings about ignored changes, by relation OID (0 for logical
+    /// messages) and operation.
     warnings: HashMap<(u32, &'static str), LogLimit>,
-    /// Whether the reader must read nothing more in this session. It still keeps the connection alive.
+    /// Whether the reader must read nothing more in this session. It still keeps the connection
+    /// alive.
     halted: bool,
     /// While reading is paused, this is when the pause began or the connection was last tested.
     paused_since: Option<Instant>,
@@ -114,12 +122,14 @@ pub(super) struct Reader {
 #[derive(Clone, Copy, Debug)]
 struct OpenTransaction {
     transaction: Transaction,
-    /// Whether a `Begin` was queued for the relay, which happens only at the transaction's first event.
+    /// Whether a `Begin` was queued for the relay, which happens only at the transaction's first
+    /// event.
     announced: bool,
     /// The number of its next event.
     ordinal: u32,
-    /// Whether the previous event was left out, because it is already skipped or a dead letter. The relay numbers events by
-    /// counting them, so it then needs another `Begin` with the next event's number.
+    /// Whether the previous event was left out, because it is already skipped or a dead letter.
+    /// The relay numbers events by counting them, so it then needs another `Begin` with the
+    /// next event's number.
     has_skipped: bool,
 }
 
@@ -176,8 +186,9 @@ impl Reader {
         }
     }
 
-    /// Explains an error that the server sent in the stream. A lasting error within a transaction is about one of its rows,
-    /// and the next session would fail there too. An internal error between transactions means that the WAL cannot be decoded.
+    /// Explains an error that the server sent in the stream. A lasting error within a transaction
+    /// is about one of its rows, and the next session would fail there too. An internal error
+    /// between transactions means that the WAL cannot be decoded.
     fn explain_server_error(&self, failure: Failure) -> Failure {
         let is_internal =
             failure.error_code().is_some_and(|code| code.starts_with(INTERNAL_ERROR_CLASS));
@@ -223,14 +234,16 @@ impl Reader {
             }
 
             is_awaiting_commit = false;
-            // The pgoutput protocol version can change only between transactions, and needs a new connection.
+            // The pgoutput protocol version can change only between transactions, and needs a new
+            // connection.
             if let (None, Some(protocol)) = (self.transaction, self.progress.next_protocol()) {
                 self.reconnect(protocol)?;
                 continue;
             }
             match self.stream.fill()? {
                 FillOutcome::Received => {
-                    // While the read was waiting, the guard may have decided that a table's rows must be held back.
+                    // While the read was waiting, the guard may have decided that a table's rows
+                    // must be held back.
                     self.refresh_permit();
                     self.read_frames()?;
                     is_awaiting_commit = self.should_await_commit();
@@ -245,7 +258,8 @@ impl Reader {
         }
     }
 
-    /// Shares the reader's positions and takes the latest permit. Returns the stop request, if any, or fails if reading must end.
+    /// Shares the reader's positions and takes the latest permit. Returns the stop request, if any,
+    /// or fails if reading must end.
     fn sync_and_check_stop(&mut self) -> Result<Option<ReaderStop>, Failure> {
         self.share_report();
         self.refresh_permit();
@@ -264,7 +278,8 @@ impl Reader {
         } else {
             *stop_request.borrow()
         };
-        // The session is fenced, and must end, if another one has taken over or the server has restarted.
+        // The session is fenced, and must end, if another one has taken over or the server has
+        // restarted.
         match &self.progress.permit().fenced {
             Some(failure) => Err(failure.clone()),
             None => Ok(stop),
@@ -283,15 +298,16 @@ impl Reader {
         }
     }
 
-    /// Waits for a permit that lets the caller proceed. `admit` is called repeatedly, and returns whether the latest permit does.
-    /// Sets `halted` if a stop is requested first.
+    /// Waits for a permit that lets the caller proceed. `admit` is called repeatedly, and returns
+    /// whether the latest permit does. Sets `halted` if a stop is requested first.
     fn wait_for_permit(
         &mut self,
         mut admit: impl FnMut(&mut StreamState, Instant) -> bool,
     ) -> Result<(), Failure> {
         while self.sync_and_check_stop()?.is_none() {
-            // The wait at the end of this loop must wake for any permit that `admit` has not tried. It needs its own receiver, because
-            // sending a status update also refreshes the permit, which marks a new permit as seen on the reader's receiver.
+            // The wait at the end of this loop must wake for any permit that `admit` has not tried.
+            // It needs its own receiver, because sending a status update also refreshes
+            // the permit, which marks a new permit as seen on the reader's receiver.
             let mut permit = self.channels.permit.clone();
             if admit(&mut self.progress, Instant::now()) {
                 return Ok(());
@@ -309,17 +325,20 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether to read once more before sending the buffered changes. The server sends a small transaction's commit
-    /// separately, right after its rows, and one batch for both wakes the relay only once.
+    /// Whether to read once more before sending the buffered changes. The server sends a small
+    /// transaction's commit separately, right after its rows, and one batch for both wakes the
+    /// relay only once.
     ///
-    /// The stream reads into buffers called *chunks*, each with its own reservation of window space. A batch can carry only one
-    /// reservation, so the reader does not wait if the next read would start a new chunk.
+    /// The stream reads into buffers called *chunks*, each with its own reservation of window
+    /// space. A batch can carry only one reservation, so the reader does not wait if the next
+    /// read would start a new chunk.
     fn should_await_commit(&self) -> bool {
         let is_open = self.transaction.is_some() && !self.halted;
         is_open && self.changes.len() < MAX_CHANGES_AWAITING_COMMIT && self.stream.keeps_chunk()
     }
 
-    /// Handles the frames that have arrived, and chooses how long the next read may wait to batch more data.
+    /// Handles the frames that have arrived, and chooses how long the next read may wait to batch
+    /// more data.
     fn read_frames(&mut self) -> Result<(), Failure> {
         self.feedback.on_received(Instant::now());
         self.paused_since = None;
@@ -351,9 +370,10 @@ impl Reader {
                 self.on_keepalive(wal_end, reply_requested);
                 return Ok(());
             }
-            // The reader never takes events from a block. If a block has content, it reads the transaction again with protocol 1.
-            // These two frames count as content because they may hide events: `Other` can stand for an oversized message, and a notice
-            // can say that rows were skipped.
+            // The reader never takes events from a block. If a block has content, it reads the
+            // transaction again with protocol 1. These two frames count as content
+            // because they may hide events: `Other` can stand for an oversized message, and a
+            // notice can say that rows were skipped.
             Frame::Other | Frame::Notice(_) if is_in_block => {
                 Ok(Message::Streamed(Streamed::Content))
             }
@@ -369,8 +389,9 @@ impl Reader {
         }
     }
 
-    /// Queues the WAL position of a keepalive, so that the relay can confirm progress while no events arrive. `take_idle_position`
-    /// withholds the position until the guard has verified that the publication covered the tables up to there.
+    /// Queues the WAL position of a keepalive, so that the relay can confirm progress while no
+    /// events arrive. `take_idle_position` withholds the position until the guard has verified
+    /// that the publication covered the tables up to there.
     fn queue_idle_position(&mut self) {
         if self.transaction.is_none()
             && !self.halted
@@ -380,8 +401,8 @@ impl Reader {
         }
     }
 
-    /// Sends the buffered changes to the relay. Returns `false` if the channel has no room within a tick, or if it is closed,
-    /// in which case a stop request follows.
+    /// Sends the buffered changes to the relay. Returns `false` if the channel has no room within a
+    /// tick, or if it is closed, in which case a stop request follows.
     fn try_send_changes(&mut self) -> bool {
         let channel_slot = match self.channels.changes.try_reserve() {
             Ok(channel_slot) => Some(channel_slot),
@@ -395,13 +416,14 @@ impl Reader {
 
         let Some(channel_slot) = channel_slot else { return false };
         let changes = std::mem::take(&mut self.changes);
-        // `share` keeps the window space of these changes reserved for as long as the relay has them.
+        // `share` keeps the window space of these changes reserved for as long as the relay has
+        // them.
         channel_slot.send(Batch { changes, share: self.stream.reservation.clone() });
         true
     }
 
-    /// Sends the changes that were read before the stream broke. If they were dropped, a stream that always breaks soon after
-    /// them would never deliver them.
+    /// Sends the changes that were read before the stream broke. If they were dropped, a stream
+    /// that always breaks soon after them would never deliver them.
     fn send_remaining_changes(&mut self) {
         for _ in 0..FINAL_SEND_ATTEMPTS {
             if self.changes.is_empty() || self.channels.stop_request.borrow().is_some() {
@@ -424,8 +446,8 @@ impl Reader {
         self.wait_up_to_tick(async move { drop(stop_request.changed().await) });
     }
 
-    /// Whether the walsender is working through a backlog. The commit time and the send time are both the server's, so clock
-    /// skew cannot make live traffic look like a backlog.
+    /// Whether the walsender is working through a backlog. The commit time and the send time are
+    /// both the server's, so clock skew cannot make live traffic look like a backlog.
     fn is_behind(&self) -> bool {
         self.last_commit_micros
             .is_some_and(|at| self.stream.sent_micros.saturating_sub(at) > BACKLOG_THRESHOLD_MICROS)

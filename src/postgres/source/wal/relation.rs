@@ -1,7 +1,8 @@
-//! Classifies the relations in a replication stream, so that the WAL reader knows which rows are events.
+//! Classifies the relations in a replication stream, so that the WAL reader knows which rows are
+//! events.
 //!
-//! A row is decoded by the latest Relation message before it, never by the current catalog, because the table's columns
-//! may have changed since the row was written.
+//! A row is decoded by the latest Relation message before it, never by the current catalog, because
+//! the table's columns may have changed since the row was written.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,19 +24,23 @@ use crate::primitives::failure::Failure;
 pub(super) enum TableKind {
     /// The table is configured, and its rows are events of this shape.
     Outbox(Arc<Shape>),
-    /// The table is configured, and its rows have these columns. Its first row makes the reader compare them with the catalog.
+    /// The table is configured, and its rows have these columns. Its first row makes the reader
+    /// compare them with the catalog.
     Unresolved(Box<TableConfig>, Vec<Column>),
-    /// The rows should be events but cannot be, for example because a column is missing. They halt the relay.
+    /// The rows should be events but cannot be, for example because a column is missing. They halt
+    /// the relay.
     Unusable(Failure),
     /// The table is published but not configured, so its rows are ignored.
     Ignored,
-    /// The name is not configured, but the relation could be a new partition or a renamed outbox. It needs a catalog lookup.
+    /// The name is not configured, but the relation could be a new partition or a renamed outbox.
+    /// It needs a catalog lookup.
     Unidentified(Relation),
 }
 
 #[derive(Debug)]
 pub(super) struct Relations {
-    /// The inputs of the streaming session, such as the tables to read. It is unrelated to `CREATE SUBSCRIPTION`.
+    /// The inputs of the streaming session, such as the tables to read. It is unrelated to `CREATE
+    /// SUBSCRIPTION`.
     subscription: Arc<Subscription>,
     /// The descriptions of the tables as of the session's start, or of the reader's latest lookup.
     pub(super) catalog: Arc<Catalog>,
@@ -88,7 +93,8 @@ impl Relations {
         debug!(schema = relation.schema, table = relation.name, "relation");
         let table = self.find_config(&relation);
         let kind = match &table {
-            // A table of scheduled events has an outbox's columns, but its rows are not events until they are moved to the outbox.
+            // A table of scheduled events has an outbox's columns, but its rows are not events
+            // until they are moved to the outbox.
             None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Ignored,
             None if self.may_be_outbox(&relation) => TableKind::Unidentified(relation.clone()),
             None => TableKind::Ignored,
@@ -121,7 +127,8 @@ impl Relations {
     /// Classifies a [`TableKind::Unidentified`] relation by the result of its catalog lookup.
     pub(super) fn apply_lookup(&mut self, relation: Relation, lookup_result: UnconfiguredTable) {
         let kind = match lookup_result {
-            // The relation belongs to the configured table `root`. Record that, and classify it again.
+            // The relation belongs to the configured table `root`. Record that, and classify it
+            // again.
             UnconfiguredTable::PartOf(root) => {
                 self.partitions.insert(table_name(&relation), root);
                 self.on_relation_message(relation);
@@ -133,13 +140,14 @@ impl Relations {
         self.kinds.insert(relation.id, kind);
     }
 
-    /// Whether the relation has the OID of a configured table, or the columns that some configured table or pattern requires
-    /// or, after a rename, actually has.
+    /// Whether the relation has the OID of a configured table, or the columns that some configured
+    /// table or pattern requires or, after a rename, actually has.
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // A configuration with an empty schema describes logical messages, not a table.
         let mut tables =
             self.subscription.source.table_configs().filter(|table| !table.schema.is_empty());
-        // The OID is needed because old rows of a configured table may have neither its current name nor its current columns.
+        // The OID is needed because old rows of a configured table may have neither its current
+        // name nor its current columns.
         self.subscription.table_names.contains_key(&relation.id)
             || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
             || self
@@ -149,8 +157,9 @@ impl Relations {
                 .any(|table| table.resolver.is_current_for(&relation.columns))
     }
 
-    /// Returns the configured table to which the relation belongs. A partition's rows arrive under its own name if they
-    /// were written before the publication got `publish_via_partition_root`.
+    /// Returns the configured table to which the relation belongs. A partition's rows arrive under
+    /// its own name if they were written before the publication got
+    /// `publish_via_partition_root`.
     fn find_config(&self, relation: &Relation) -> Option<TableConfig> {
         let name = table_name(relation);
         let config_of =
@@ -158,8 +167,9 @@ impl Relations {
         let config_when_written =
             self.partitions.get(&name).and_then(config_of).or_else(|| config_of(&name))?;
 
-        // The table's name is part of the ordering key, so rows from before a rename get the table's current name. However, if
-        // a configured table now has the name under which they were written, they keep that name.
+        // The table's name is part of the ordering key, so rows from before a rename get the
+        // table's current name. However, if a configured table now has the name under which
+        // they were written, they keep that name.
         let current_names_by_oid = &self.subscription.table_names;
         if let Some(current_name) = current_names_by_oid.get(&relation.id)
             && current_names_by_oid.values().all(|other| *other != name)

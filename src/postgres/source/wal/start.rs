@@ -1,9 +1,11 @@
-//! Opens a replication connection and starts to stream the slot, or a temporary slot if none is configured.
+//! Opens a replication connection and starts to stream the slot, or a temporary slot if none is
+//! configured.
 //!
-//! The functions block, and run on the WAL reader's thread. They resume at a remembered position only on the same server
-//! and timeline, because it could skip events anywhere else.
+//! The functions block, and run on the WAL reader's thread. They resume at a remembered position
+//! only on the same server and timeline, because it could skip events anywhere else.
 //!
-//! A [`Subscription`] says which server, slot and tables to read. An [`Identity`] is the server's answer to `IDENTIFY_SYSTEM`.
+//! A [`Subscription`] says which server, slot and tables to read. An [`Identity`] is the server's
+//! answer to `IDENTIFY_SYSTEM`.
 
 use std::time::Duration;
 
@@ -23,14 +25,16 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 
-/// How long to wait for the response to `START_REPLICATION`. The server may have much WAL to read first.
+/// How long to wait for the response to `START_REPLICATION`. The server may have much WAL to read
+/// first.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a disconnected walsender may take to release the slot.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts a session's stream. `resume` is the previous session's server and settled position, if there was one.
-/// The returned position is the requested one, where zero stands for the slot's own position.
+/// Starts a session's stream. `resume` is the previous session's server and settled position, if
+/// there was one. The returned position is the requested one, where zero stands for the slot's own
+/// position.
 pub(super) fn start(
     subscription: &Subscription,
     resume: Option<(Identity, Position)>,
@@ -42,8 +46,9 @@ pub(super) fn start(
     let slot = match &source.slot {
         Some(slot) => slot.clone(),
         None => {
-            // A new temporary slot begins at the end of the WAL, and so misses the events since the previous session. With `slot_to_copy`,
-            // it begins at the position of that existing slot instead.
+            // A new temporary slot begins at the end of the WAL, and so misses the events since the
+            // previous session. With `slot_to_copy`, it begins at the position of that
+            // existing slot instead.
             if resume.is_some() && subscription.slot_to_copy.is_none() {
                 warn!(
                     "events committed while disconnected are not captured because `slot` is not \
@@ -55,7 +60,8 @@ pub(super) fn start(
     };
 
     let start = resume_at(resume, &server);
-    // The server starts at the requested position or at the slot's own, whichever is later. `from` is only used for the log.
+    // The server starts at the requested position or at the slot's own, whichever is later. `from`
+    // is only used for the log.
     let from = start.lsn().max(read_confirmed_position(&mut connection, &slot)?);
     let sql = start_replication_sql(&slot, start, source, subscription.protocol);
     let max_message = source.limits.max_event_size;
@@ -64,7 +70,8 @@ pub(super) fn start(
     Ok((server, start, stream))
 }
 
-/// Reads the slot's own position, before which the server sends nothing. Returns zero if the slot has none.
+/// Reads the slot's own position, before which the server sends nothing. Returns zero if the slot
+/// has none.
 fn read_confirmed_position(connection: &mut Connection, slot: &str) -> Result<Lsn, Failure> {
     let sql = format!(
         "SELECT confirmed_flush_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
@@ -81,15 +88,17 @@ fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failur
     let mut connection =
         Connection::connect(settings, application_name, source.wal_sender_timeout)?;
     let server = connection.identify()?;
-    // The stream briefly delays its socket reads, so that each returns more data. This adapts that delay to the measured round-trip time.
+    // The stream briefly delays its socket reads, so that each returns more data. This adapts that
+    // delay to the measured round-trip time.
     connection.tune_read_pacing()?;
     Ok((connection, server))
 }
 
-/// Ends `stream`, and continues it with a new walsender that uses this version of the pgoutput `protocol`.
+/// Ends `stream`, and continues it with a new walsender that uses this version of the pgoutput
+/// `protocol`.
 ///
-/// `previous` identifies the old stream's server, and `position` is how far that stream was received. Fails if the new connection
-/// reaches a server on which that position is not valid.
+/// `previous` identifies the old stream's server, and `position` is how far that stream was
+/// received. Fails if the new connection reaches a server on which that position is not valid.
 pub(super) fn reconnect(
     subscription: &Subscription,
     (stream, previous, position): (&mut Stream, &Identity, Position),
@@ -97,8 +106,8 @@ pub(super) fn reconnect(
     window: &Window,
     runtime: &Handle,
 ) -> Result<(Identity, Stream), Failure> {
-    // Connecting first leaves a standby relay the least time to take the slot. That needs a spare walsender, so a failed
-    // attempt is repeated after the old stream has ended.
+    // Connecting first leaves a standby relay the least time to take the slot. That needs a spare
+    // walsender, so a failed attempt is repeated after the old stream has ended.
     let source = &subscription.source;
     let connected = connect(subscription);
     stream.terminate();
@@ -135,9 +144,9 @@ pub(super) fn reconnect(
     Ok((server, stream))
 }
 
-/// Returns the position in `resume` if it is valid on `server`, or else zero, which selects the slot's own position.
-/// The server accepts any position and silently skips everything before it, so a position beyond its own WAL, as after a
-/// failover that lost some, must not be sent.
+/// Returns the position in `resume` if it is valid on `server`, or else zero, which selects the
+/// slot's own position. The server accepts any position and silently skips everything before it, so
+/// a position beyond its own WAL, as after a failover that lost some, must not be sent.
 fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Position {
     resume
         .filter(|(known, position)| {
@@ -168,7 +177,8 @@ fn start_replication_sql(
     )
 }
 
-/// Creates a slot that ends with the connection, and returns its name. It begins now, or at the position of `slot_to_copy`.
+/// Creates a slot that ends with the connection, and returns its name. It begins now, or at the
+/// position of `slot_to_copy`.
 fn create_temporary_slot(
     connection: &mut Connection,
     subscription: &Subscription,
@@ -183,11 +193,13 @@ fn create_temporary_slot(
         ),
         None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
     };
-    // The creation waits for open transactions. A second connection, which is opened with these values, logs which ones they are.
+    // The creation waits for open transactions. A second connection, which is opened with these
+    // values, logs which ones they are.
     let watcher_name = format!("{application_name} slot");
     let blocker_watcher = (settings, watcher_name.as_str(), runtime);
     create_on_replication_connection(connection, &slot, &sql, blocker_watcher)?;
-    // `create_on_replication_connection` has changed `lock_timeout`, and that value must not apply to the stream.
+    // `create_on_replication_connection` has changed `lock_timeout`, and that value must not apply
+    // to the stream.
     connection.query("reset a setting", "RESET lock_timeout")?;
     info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
     Ok(slot)

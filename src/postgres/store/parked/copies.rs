@@ -1,11 +1,14 @@
-//! Reconciles `pgoutbox.parked` with the outbox tables before a backfill or a poll reads them, and moves stored events
-//! after a restore or a reshard.
+//! Reconciles `pgoutbox.parked` with the outbox tables before a backfill or a poll reads them, and
+//! moves stored events after a restore or a reshard.
 //!
-//! The read returns a copy's outbox row again, under a new position. To keep each key in order, either the copy is removed, or the read omits the row.
+//! The read returns a copy's outbox row again, under a new position. To keep each key in order,
+//! either the copy is removed, or the read omits the row.
 //!
-//! The methods here act on the events of the [`EpochHolder`]'s relay. Table and column names are stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
+//! The methods here act on the events of the [`EpochHolder`]'s relay. Table and column names are
+//! stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
 //!
-//! `Limits::SCAN` has the timeouts for a statement that may read a whole table, and `Limits::INHERITED` keeps those of the SQL session.
+//! `Limits::SCAN` has the timeouts for a statement that may read a whole table, and
+//! `Limits::INHERITED` keeps those of the SQL session.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,7 +38,8 @@ const ERROR_CONTEXT: &str = "comparing `pgoutbox.parked` with the outbox tables"
 const RENUMBERED_LSN: Lsn = Lsn::ZERO;
 
 impl EpochHolder {
-    /// Returns a holder for the relay `slot`, which must be used only to read that relay's stored events.
+    /// Returns a holder for the relay `slot`, which must be used only to read that relay's stored
+    /// events.
     #[must_use]
     pub fn for_reading_relay(&self, slot: &str) -> Self {
         Self { slot: slot.to_owned(), ..self.clone() }
@@ -49,7 +53,8 @@ impl EpochHolder {
         self.tables_where(session, every_event).await
     }
 
-    /// Returns the tables that have events in a queue. [`Self::remove_copies`] has no effect on any other table.
+    /// Returns the tables that have events in a queue. [`Self::remove_copies`] has no effect on any
+    /// other table.
     pub async fn tables_with_queues(
         &self,
         session: &SqlSession,
@@ -88,15 +93,19 @@ impl EpochHolder {
             .collect())
     }
 
-    /// Removes the parked copies of the rows that meet the SQL `condition`. The caller must be certain to read those rows.
+    /// Removes the parked copies of the rows that meet the SQL `condition`. The caller must be
+    /// certain to read those rows.
     ///
-    /// The read may return an earlier event of a copy's key, which would otherwise queue behind the copy. A copy stays if
-    /// an event that exists only in the store follows it in its queue, because that event would overtake it.
+    /// The read may return an earlier event of a copy's key, which would otherwise queue behind the
+    /// copy. A copy stays if an event that exists only in the store follows it in its queue,
+    /// because that event would overtake it.
     ///
-    /// - `repeated_from` is the position from which the slot streams events again after the read. A stored event at or after it
-    ///   will be sent again behind the rows that were read, so it does not prevent the removal of the copies ahead of it.
-    /// - `kept_before`, if given, protects the copies before that position. They are in commit order, which a read of the table
-    ///   cannot reproduce. They are still removed if the read will return an earlier row of their key.
+    /// - `repeated_from` is the position from which the slot streams events again after the read. A
+    ///   stored event at or after it will be sent again behind the rows that were read, so it does
+    ///   not prevent the removal of the copies ahead of it.
+    /// - `kept_before`, if given, protects the copies before that position. They are in commit
+    ///   order, which a read of the table cannot reproduce. They are still removed if the read will
+    ///   return an earlier row of their key.
     /// - A dry run fails for the same reasons as a real one, but removes nothing.
     pub async fn remove_copies(
         &self,
@@ -111,8 +120,9 @@ impl EpochHolder {
             return Ok(());
         }
 
-        // This limits the removal to the copies that `kept_before` does not protect: those at or after that position, and those of keys
-        // for which the read will return an earlier row. If SQL cannot determine those keys, no copy is protected.
+        // This limits the removal to the copies that `kept_before` does not protect: those at or
+        // after that position, and those of keys for which the read will return an earlier
+        // row. If SQL cannot determine those keys, no copy is protected.
         let restriction = kept_before.zip(preceded_copies_sql(table, condition)).map_or(
             String::new(),
             |(position, ids)| {
@@ -122,12 +132,15 @@ impl EpochHolder {
                 )
             },
         );
-        // The query below deletes the events `WHERE is_tail`. A dry run tests `is_tail IS NULL` instead, which is never true, but
-        // still makes the server evaluate the whole query.
+        // The query below deletes the events `WHERE is_tail`. A dry run tests `is_tail IS NULL`
+        // instead, which is never true, but still makes the server evaluate the whole
+        // query.
         let dry_run_test = if is_dry_run { " IS NULL" } else { "" };
-        // `matched` has the table's stored events, with `is_copy` set for the copies. The window function walks each queue backwards,
-        // so `is_tail` holds for a copy if every event behind it is either a copy too, or will be streamed again. The first two
-        // conditions of the `DELETE` require that the table's name still has the same OID, and that this session still owns the relay.
+        // `matched` has the table's stored events, with `is_copy` set for the copies. The window
+        // function walks each queue backwards, so `is_tail` holds for a copy if every event
+        // behind it is either a copy too, or will be streamed again. The first two
+        // conditions of the `DELETE` require that the table's name still has the same OID, and that
+        // this session still owns the relay.
         let sql = format!(
             "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -144,7 +157,8 @@ impl EpochHolder {
         session.execute(ERROR_CONTEXT, Limits::SCAN, &sql).await
     }
 
-    /// Finds the parked, dead and skipped events whose rows meet `condition`, so that a read can omit those rows.
+    /// Finds the parked, dead and skipped events whose rows meet `condition`, so that a read can
+    /// omit those rows.
     pub async fn find_copies(
         &self,
         session: &SqlSession,
@@ -171,8 +185,9 @@ impl EpochHolder {
             return Ok(filter);
         }
 
-        // This selects the last event in each queue of several events. That event's row can be older, by the table's identity or serial
-        // column, than the row of a copy ahead of it in the queue. The filter then lets the read send the copy's row again, because the
+        // This selects the last event in each queue of several events. That event's row can be
+        // older, by the table's identity or serial column, than the row of a copy ahead of
+        // it in the queue. The filter then lets the read send the copy's row again, because the
         // key's last delivered event would otherwise be the older one.
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
@@ -196,7 +211,8 @@ impl EpochHolder {
         Ok(filter)
     }
 
-    /// Returns the digests of the table's skipped and dead-lettered events, whether or not their rows are processed.
+    /// Returns the digests of the table's skipped and dead-lettered events, whether or not their
+    /// rows are processed.
     pub async fn discarded_digests(
         &self,
         session: &SqlSession,
@@ -223,8 +239,9 @@ impl EpochHolder {
         Ok(digests)
     }
 
-    /// Visits the stored events before `position` in order, except halted ones. Some may have come from a backfill, and the slot can
-    /// stream the same rows again, so the caller needs to know these events to recognize their repeats.
+    /// Visits the stored events before `position` in order, except halted ones. Some may have come
+    /// from a backfill, and the slot can stream the same rows again, so the caller needs to
+    /// know these events to recognize their repeats.
     pub async fn for_each_event_before(
         &self,
         session: &SqlSession,
@@ -259,13 +276,15 @@ impl EpochHolder {
         Ok(row.and_then(|row| row.get::<_, &str>(0).parse().ok()))
     }
 
-    /// Moves all stored events to [`RENUMBERED_LSN`] in their order, because after a restore their LSNs are another server's.
+    /// Moves all stored events to [`RENUMBERED_LSN`] in their order, because after a restore their
+    /// LSNs are another server's.
     pub async fn renumber(&self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::KeepForeignPositions) {
             return Ok(());
         }
-        // The new ordinals continue after those that are already in use at that LSN. `execute_fenced` defines the relation
-        // `holder`, which is empty if this session has lost ownership, and passes the slot as `$1`.
+        // The new ordinals continue after those that are already in use at that LSN.
+        // `execute_fenced` defines the relation `holder`, which is empty if this session
+        // has lost ownership, and passes the slot as `$1`.
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
              FROM holder, (
@@ -277,8 +296,9 @@ impl EpochHolder {
         self.execute_fenced(session, "renumbering parked events", &sql, &[]).await.map(drop)
     }
 
-    /// Takes over skipped events from the relay `from`. `rows` selects them by their table and an SQL condition on their
-    /// outbox rows, and `None` takes all. They move to [`RENUMBERED_LSN`], because their positions belong to another stream.
+    /// Takes over skipped events from the relay `from`. `rows` selects them by their table and an
+    /// SQL condition on their outbox rows, and `None` takes all. They move to
+    /// [`RENUMBERED_LSN`], because their positions belong to another stream.
     pub async fn adopt_skipped(
         &self,
         session: &SqlSession,
@@ -303,8 +323,9 @@ impl EpochHolder {
         session.execute("moving skipped events", Limits::SCAN, &sql).await
     }
 
-    /// Finds the events that are stored under a table name which `catalog` lacks, and gives them the name of the table that has their
-    /// rows, if exactly one does. Restoring a dump changes the OIDs, so only the rows can then show that a table was renamed.
+    /// Finds the events that are stored under a table name which `catalog` lacks, and gives them
+    /// the name of the table that has their rows, if exactly one does. Restoring a dump changes
+    /// the OIDs, so only the rows can then show that a table was renamed.
     pub async fn detect_renamed_tables(
         &self,
         session: &SqlSession,
@@ -316,7 +337,8 @@ impl EpochHolder {
         let is_unknown = |name: &&TableName| {
             !name.schema.is_empty() && tables().all(|table| table.name != **name)
         };
-        // A candidate has no stored events under its current name, is readable, and has the columns from which events are built.
+        // A candidate has no stored events under its current name, is readable, and has the columns
+        // from which events are built.
         let may_be_renamed = |table: &&Arc<Table>| {
             !stored_names.contains(&table.name) && table.may_select() && table.check_shape().is_ok()
         };
@@ -338,14 +360,18 @@ impl EpochHolder {
         Ok(())
     }
 
-    /// Returns a `WITH` clause that compares stored events with outbox rows, by the columns that [`digest`] hashes. It defines:
+    /// Returns a `WITH` clause that compares stored events with outbox rows, by the columns that
+    /// [`digest`] hashes. It defines:
     ///
-    /// - `stored`: the events stored under `name`, with their `ctid` as `location`, and a hash of their ID as `id`;
-    /// - `present`: the hashed values of the rows of `table` that meet `condition` and have one of those IDs;
+    /// - `stored`: the events stored under `name`, with their `ctid` as `location`, and a hash of
+    ///   their ID as `id`;
+    /// - `present`: the hashed values of the rows of `table` that meet `condition` and have one of
+    ///   those IDs;
     /// - `matched`: all of `stored`, with `is_copy` set if such a row has the same values.
     fn matching_cte_sql(&self, table: &Table, name: &TableName, condition: &str) -> String {
-        // A stored event has its row as parallel arrays of column names and values. This finds one column there, and hashes its
-        // unescaped value. A value that was too large to store has only its length, which `hash_sql` returns for large values too.
+        // A stored event has its row as parallel arrays of column names and values. This finds one
+        // column there, and hashes its unescaped value. A value that was too large to store
+        // has only its length, which `hash_sql` returns for large values too.
         let hashed_stored_value = |name: &str| {
             format!(
                 "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
@@ -354,7 +380,8 @@ impl EpochHolder {
                 hash_sql("value"), escaped_forms_sql(name)
         )
         };
-        // This applies `hash_column` to each of the compared columns, and joins the expressions into an SQL list.
+        // This applies `hash_column` to each of the compared columns, and joins the expressions
+        // into an SQL list.
         let digest_list = |hash_column: &dyn Fn(&str) -> String| {
             let columns =
                 digest_columns(&table.shape).filter_map(|index| table.shape.columns.get(index));
@@ -376,24 +403,27 @@ impl EpochHolder {
     }
 }
 
-/// Returns a query for the hashed event IDs of all *preceded* keys. A key is preceded if, among its rows that meet `condition`, one
-/// without a copy comes before one with a copy. That row would queue behind the newer copy, so the key's copies cannot be kept.
+/// Returns a query for the hashed event IDs of all *preceded* keys. A key is preceded if, among its
+/// rows that meet `condition`, one without a copy comes before one with a copy. That row would
+/// queue behind the newer copy, so the key's copies cannot be kept.
 ///
-/// The query needs the relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order or the key of rows cannot be
-/// expressed in SQL.
+/// The query needs the relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order
+/// or the key of rows cannot be expressed in SQL.
 fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
     let (xid, order) = table.xid_and_order_sql()?;
     let hashed_id = hashed_column_sql(&table.id_column);
     let key_hash = table.infallible_key_hash()?;
-    // The query reads from the inside out. `{0}` is `hashed_id`, `{2}` the table's identity or serial column, and `{3}` the table.
+    // The query reads from the inside out. `{0}` is `hashed_id`, `{2}` the table's identity or
+    // serial column, and `{3}` the table.
     //
     // 1. `pending` has the rows that meet `condition`, with their value of that column as `place`.
-    // 2. `counted` has the number of copies of each ID. Rows can share an ID, and are `is_stored` only if all of them have a copy.
+    // 2. `counted` has the number of copies of each ID. Rows can share an ID, and are `is_stored`
+    //    only if all of them have a copy.
     // 3. `early` drops the rows after the last stored one, which cannot precede a copy.
     // 4. `judged` compares each key's first row without a copy to its last row with one.
     //
-    // If any row lacks its transaction ID or its `place`, all keys count as preceded, because the backfill may then also send rows
-    // that were already delivered.
+    // If any row lacks its transaction ID or its `place`, all keys count as preceded, because the
+    // backfill may then also send rows that were already delivered.
     Some(format!(
         "SELECT id FROM (
              SELECT id, bool_or(place IS NULL) OVER same_key
@@ -408,7 +438,8 @@ fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
     ))
 }
 
-/// Returns an SQL expression for the hash of `text`, or for its length if it is so large that it may not have been stored.
+/// Returns an SQL expression for the hash of `text`, or for its length if it is so large that it
+/// may not have been stored.
 fn hash_sql(text: &str) -> String {
     format!(
         "CASE WHEN octet_length({text}) > {MAX_KEPT_VALUE_BYTES} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
@@ -420,14 +451,16 @@ fn hashed_column_sql(column: &str) -> String {
     hash_sql(&format!("concat({})", escape_identifier(column)))
 }
 
-/// Returns the event's value of the table's identity or serial column, or `None` if the event was stored without one.
+/// Returns the event's value of the table's identity or serial column, or `None` if the event was
+/// stored without one.
 fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
     let column = stored.event.shape.column_index(table.order_column.as_ref()?)?;
     let Value::Text(text) = stored.event.tuple.value(column)? else { return None };
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Runs `sql`, which selects rows of `pgoutbox.parked` as JSON, and passes each decoded event to `visit`.
+/// Runs `sql`, which selects rows of `pgoutbox.parked` as JSON, and passes each decoded event to
+/// `visit`.
 async fn for_each_event(
     session: &SqlSession,
     mut shapes: StoredShapes<'_>,

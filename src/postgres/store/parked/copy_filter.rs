@@ -1,10 +1,13 @@
-//! Decides which rows a backfill or a polling round omits, because the parking table has a copy of their event.
+//! Decides which rows a backfill or a polling round omits, because the parking table has a copy of
+//! their event.
 //!
-//! The row of a dead or skipped event is always omitted. The row of a parked event is omitted unless its key is *rewound*,
-//! which means that an older event of the key is queued behind the copy. The row must then be sent again. Otherwise that
-//! older event would be the last one that consumers receive for the key.
+//! The row of a dead or skipped event is always omitted. The row of a parked event is omitted
+//! unless its key is *rewound*, which means that an older event of the key is queued behind the
+//! copy. The row must then be sent again. Otherwise that older event would be the last one that
+//! consumers receive for the key.
 //!
-//! [`Digests`] is a multiset of event digests, whose `remove_event` removes one occurrence and returns whether there was one.
+//! [`Digests`] is a multiset of event digests, whose `remove_event` removes one occurrence and
+//! returns whether there was one.
 //!
 //! Which of two events is older follows from the table's order column.
 
@@ -22,14 +25,16 @@ pub struct CopyFilter {
     always_omitted: Digests,
     /// The other parked events.
     parked: Digests,
-    /// For the hash of each ordering key in `parked`, the highest value of the order column among its copies.
+    /// For the hash of each ordering key in `parked`, the highest value of the order column among
+    /// its copies.
     newest_copies: HashMap<u64, i64>,
     /// The hashes of the ordering keys that are rewound.
     rewound_keys: HashSet<u64>,
 }
 
 impl CopyFilter {
-    /// Adds a stored event whose row the read will return. `order` is its value of the table's order column, if it has one.
+    /// Adds a stored event whose row the read will return. `order` is its value of the table's
+    /// order column, if it has one.
     pub fn add_copy(&mut self, stored: &ParkedEvent, order: Option<i64>) {
         let digest = digest(&stored.event);
         if let Some(key) = queue_key(stored)
@@ -43,8 +48,9 @@ impl CopyFilter {
         }
     }
 
-    /// Takes the event at the end of a key's parked queue, with its value of the order column. If that event is older than one of the
-    /// key's copies, the key is marked as rewound. Call [`Self::add_copy`] for all copies first.
+    /// Takes the event at the end of a key's parked queue, with its value of the order column. If
+    /// that event is older than one of the key's copies, the key is marked as rewound. Call
+    /// [`Self::add_copy`] for all copies first.
     pub fn add_queue_end(&mut self, stored: &ParkedEvent, order: Option<i64>) {
         if let Some(key) = queue_key(stored)
             && let Some(&newest_copy) = self.newest_copies.get(&key)
@@ -54,10 +60,12 @@ impl CopyFilter {
         }
     }
 
-    /// Adds the digests of dead and skipped events. Those that were already added as copies are not counted twice.
+    /// Adds the digests of dead and skipped events. Those that were already added as copies are not
+    /// counted twice.
     pub fn add_discarded(&mut self, digests: &[u64]) {
-        // Removing each digest before inserting it avoids the double count. All removals must come first: in a single loop, the second of
-        // two equal digests would remove the one that was just inserted.
+        // Removing each digest before inserting it avoids the double count. All removals must come
+        // first: in a single loop, the second of two equal digests would remove the one
+        // that was just inserted.
         for &digest in digests {
             self.always_omitted.remove(digest);
         }
@@ -70,7 +78,8 @@ impl CopyFilter {
         self.always_omitted.distinct_count() == 0 && self.parked.distinct_count() == 0
     }
 
-    /// Takes the next row of the read, and returns whether to send it. `ordering` finds the row's ordering key.
+    /// Takes the next row of the read, and returns whether to send it. `ordering` finds the row's
+    /// ordering key.
     pub fn should_send(&mut self, row: &OutboxEvent, ordering: &KeyExtractor) -> bool {
         if self.always_omitted.remove_event(row) {
             return false;
@@ -83,8 +92,9 @@ impl CopyFilter {
         if self.parked.remove_event(row) {
             return key.is_some_and(|key| self.rewound_keys.contains(&key));
         }
-        // This row has no copy, so it is sent, and queues behind the copies of its key. Any copy whose row the read has yet to reach
-        // is newer than this row, so the key is now rewound.
+        // This row has no copy, so it is sent, and queues behind the copies of its key. Any copy
+        // whose row the read has yet to reach is newer than this row, so the key is now
+        // rewound.
         if let Some(key) = key
             && self.newest_copies.contains_key(&key)
         {
@@ -94,8 +104,9 @@ impl CopyFilter {
     }
 }
 
-/// Returns the hash of the event's ordering key, or `None` if it has none. It is also `None` unless the event is parked for its normal
-/// destination, which excludes a dead letter that is parked for its dead-letter destination.
+/// Returns the hash of the event's ordering key, or `None` if it has none. It is also `None` unless
+/// the event is parked for its normal destination, which excludes a dead letter that is parked for
+/// its dead-letter destination.
 fn queue_key(stored: &ParkedEvent) -> Option<u64> {
     if stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some() {
         return None;

@@ -1,7 +1,9 @@
-//! Fences the writes to `pgoutbox.parked`, so that only the session that took the relay over last can change it.
+//! Fences the writes to `pgoutbox.parked`, so that only the session that took the relay over last
+//! can change it.
 //!
-//! A process that has lost the slot may not know that yet. So whoever takes over first increments the epoch in the relay's
-//! row of `pgoutbox.relay`, and each write locks that row and checks that the epoch is still its own.
+//! A process that has lost the slot may not know that yet. So whoever takes over first increments
+//! the epoch in the relay's row of `pgoutbox.relay`, and each write locks that row and checks that
+//! the epoch is still its own.
 
 use std::sync::Arc;
 
@@ -19,24 +21,26 @@ use crate::primitives::lsn::Lsn;
 /// The failure code of a write that was rejected because another session has raised the epoch.
 pub const EPOCH_LOST: &str = "epoch";
 
-/// Increments the epoch of the slot `$1`, and returns it with the database's encoding. The call of `set_config` keeps the commit from
-/// waiting for a synchronous standby, which may be unavailable.
+/// Increments the epoch of the slot `$1`, and returns it with the database's encoding. The call of
+/// `set_config` keeps the commit from waiting for a synchronous standby, which may be unavailable.
 const RAISE_EPOCH_SQL: &str = "\
 UPDATE pgoutbox.relay SET epoch = epoch + 1, updated_at = now()
 WHERE slot = $1
 RETURNING epoch, current_setting('server_encoding'), set_config('synchronous_commit', 'local', true)";
 
-/// A session's claim to own a relay. It may be outdated, so every write checks it against the database.
+/// A session's claim to own a relay. It may be outdated, so every write checks it against the
+/// database.
 #[derive(Clone, Debug)]
 pub struct EpochHolder {
     pub slot: String,
     /// The epoch that this session set when it took over.
     pub epoch: i64,
-    /// The run of the server, from its start to its shutdown, in which the epoch was taken. A restart or failover fences
-    /// this holder too.
+    /// The run of the server, from its start to its shutdown, in which the epoch was taken. A
+    /// restart or failover fences this holder too.
     pub server_run: ServerRun,
-    /// Whether the session confirms positions to a slot. A session that only polls must not call PostgreSQL's WAL
-    /// functions, because polling has to work on servers that do not offer them.
+    /// Whether the session confirms positions to a slot. A session that only polls must not call
+    /// PostgreSQL's WAL functions, because polling has to work on servers that do not offer
+    /// them.
     pub is_streaming: bool,
     /// The tables as of the takeover, by which the columns of stored events are interpreted.
     pub catalog: Arc<Catalog>,
@@ -45,14 +49,15 @@ pub struct EpochHolder {
 }
 
 impl EpochHolder {
-    /// Takes ownership of the parked events alone, without reading or writing the rest of the relay's state. Only tests need this.
+    /// Takes ownership of the parked events alone, without reading or writing the rest of the
+    /// relay's state. Only tests need this.
     #[cfg(feature = "internals")]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
     }
 
-    /// Raises the epoch, which fences the previous holder. It also deletes the rows of `halted` events: those were
-    /// never confirmed, so the source delivers them again.
+    /// Raises the epoch, which fences the previous holder. It also deletes the rows of `halted`
+    /// events: those were never confirmed, so the source delivers them again.
     pub(in crate::postgres::store) async fn raise_epoch(
         session: &SqlSession,
         slot: &str,
@@ -80,20 +85,24 @@ impl EpochHolder {
         Ok(holder)
     }
 
-    /// Returns an SQL condition that holds while this session has the epoch, in the server run in which it took it.
+    /// Returns an SQL condition that holds while this session has the epoch, in the server run in
+    /// which it took it.
     pub fn has_epoch_sql(&self) -> String {
         format!("EXISTS ({})", self.select_owned_row_sql())
     }
 
-    /// Like [`Self::has_epoch_sql`], but the condition also keeps others from raising the epoch until the transaction ends.
+    /// Like [`Self::has_epoch_sql`], but the condition also keeps others from raising the epoch
+    /// until the transaction ends.
     pub fn lock_epoch_sql(&self) -> String {
         format!("EXISTS ({} FOR SHARE)", self.select_owned_row_sql())
     }
 
-    /// Waits until no other transaction has locked the relay's row, as an instance does while it tries to take over.
+    /// Waits until no other transaction has locked the relay's row, as an instance does while it
+    /// tries to take over.
     pub async fn wait_for_unlocked_row(&self, session: &SqlSession) -> Result<(), Failure> {
-        // Locking a row makes this a writing transaction, whose commit would normally wait for a synchronous standby. That wait is turned
-        // off, because the standby may be unavailable.
+        // Locking a row makes this a writing transaction, whose commit would normally wait for a
+        // synchronous standby. That wait is turned off, because the standby may be
+        // unavailable.
         let sql = format!("SET LOCAL synchronous_commit = local; SELECT {}", self.lock_epoch_sql());
         session.execute("waiting for the row in `pgoutbox.relay`", Limits::INHERITED, &sql).await
     }
@@ -107,26 +116,31 @@ impl EpochHolder {
         )
     }
 
-    /// Returns the barrier of the session's writes so far, which is the current end of the WAL. Once the replication stream has
-    /// reached that position, the writes are on every standby server to which the slot can fail over.
+    /// Returns the barrier of the session's writes so far, which is the current end of the WAL.
+    /// Once the replication stream has reached that position, the writes are on every standby
+    /// server to which the slot can fail over.
     pub async fn barrier(&self, session: &SqlSession) -> Result<Lsn, Failure> {
         if !self.is_streaming {
-            // Polling needs no barrier. Its progress is written after these writes, to the same WAL, so any standby server that has
-            // the progress has the parked events too.
+            // Polling needs no barrier. Its progress is written after these writes, to the same
+            // WAL, so any standby server that has the progress has the parked events
+            // too.
             return Ok(Lsn::ZERO);
         }
-        // The caller assumes that a failure with an SQLSTATE has rolled its write back. Here the write has already committed, so the failure
-        // is rebuilt from its text alone.
+        // The caller assumes that a failure with an SQLSTATE has rolled its write back. Here the
+        // write has already committed, so the failure is rebuilt from its text alone.
         functions::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
     }
 
-    /// Runs an `INSERT`, `UPDATE` or `DELETE`, and returns the places of the changed rows in order. Fails with [`EPOCH_LOST`]
-    /// if this holder is fenced. `context` describes the operation in error messages.
+    /// Runs an `INSERT`, `UPDATE` or `DELETE`, and returns the places of the changed rows in order.
+    /// Fails with [`EPOCH_LOST`] if this holder is fenced. `context` describes the operation in
+    /// error messages.
     ///
-    /// `sql` must refer to the table as `pgoutbox.parked AS kept`, and join it with the relation `holder`, which is empty if
-    /// this holder is fenced. `$1` is the slot and `$2` the epoch, so `parameters` start at `$3`.
+    /// `sql` must refer to the table as `pgoutbox.parked AS kept`, and join it with the relation
+    /// `holder`, which is empty if this holder is fenced. `$1` is the slot and `$2` the epoch,
+    /// so `parameters` start at `$3`.
     ///
-    /// The commit waits for this server's disk, because it settles events, but not for a standby, which may be unavailable.
+    /// The commit waits for this server's disk, because it settles events, but not for a standby,
+    /// which may be unavailable.
     pub(super) async fn execute_fenced(
         &self,
         session: &SqlSession,

@@ -1,5 +1,6 @@
-//! Answers the questions of the commands `trace`, `wait` and `check` about `pgoutbox.parked`: which event blocks a given one,
-//! which earlier events are still undelivered, and which columns the waiting events have.
+//! Answers the questions of the commands `trace`, `wait` and `check` about `pgoutbox.parked`: which
+//! event blocks a given one, which earlier events are still undelivered, and which columns the
+//! waiting events have.
 
 use serde::Deserialize;
 
@@ -15,14 +16,17 @@ use crate::relay::pause::PAUSED_CODE;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID, `$4` the code `missing_column`,
-/// and `$5` the code `paused`.
+/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID,
+/// `$4` the code `missing_column`, and `$5` the code `paused`.
 ///
-/// - `class` is the kind of the event's last failure, or NULL if the event only waits behind another.
-/// - The arithmetic tests `xid <= $3 - 1` for transaction IDs that wrap around: the difference modulo 2^32 (`& 4294967295`) is below 2^31.
+/// - `class` is the kind of the event's last failure, or NULL if the event only waits behind
+///   another.
+/// - The arithmetic tests `xid <= $3 - 1` for transaction IDs that wrap around: the difference
+///   modulo 2^32 (`& 4294967295`) is below 2^31.
 ///
-/// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
-/// and an event from a restored dump has the transaction ID of another server.
+/// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in
+/// place of the commit time, and an event from a restored dump has the transaction ID of another
+/// server.
 const UNDELIVERED_SQL: &str = "\
 WITH undelivered AS (
     SELECT id, reason, commit_lsn, ordinal,
@@ -49,11 +53,13 @@ pub struct UndeliveredGroup {
     pub first_id: String,
     /// Why the oldest event was rejected.
     pub reason: Option<String>,
-    /// Whether the events only wait for an unavailable destination or behind other events, so that none needs an operator.
+    /// Whether the events only wait for an unavailable destination or behind other events, so that
+    /// none needs an operator.
     pub is_transient: bool,
     /// Whether the events were parked without a failure of their own.
     pub is_untried: bool,
-    /// Whether the events were stored because their sink was paused, or behind other events, for which that may be true.
+    /// Whether the events were stored because their sink was paused, or behind other events, for
+    /// which that may be true.
     pub may_be_paused: bool,
     /// The events' columns, if they are parked as `missing_column`.
     held_columns: Option<StoredColumns>,
@@ -69,7 +75,8 @@ struct StoredColumns {
 }
 
 impl UndeliveredGroup {
-    /// Returns the events' shape under `source`, if they are parked as `missing_column` and their table is configured.
+    /// Returns the events' shape under `source`, if they are parked as `missing_column` and their
+    /// table is configured.
     pub fn held_shape(&self, source: &PostgresConfig, catalog: &Catalog) -> Option<Shape> {
         self.held_columns.as_ref()?.shape(source, catalog)
     }
@@ -89,7 +96,8 @@ impl StoredColumns {
     }
 }
 
-/// Returns the distinct shapes that the waiting events of the configured tables have under `source`.
+/// Returns the distinct shapes that the waiting events of the configured tables have under
+/// `source`.
 pub async fn waiting_shapes(
     session: &SqlSession,
     slot: &str,
@@ -102,8 +110,8 @@ pub async fn waiting_shapes(
     Ok(stored.iter().filter_map(|columns| columns.shape(source, catalog)).collect())
 }
 
-/// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its rejection if it has one.
-/// Returns `None` if no event is ahead.
+/// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its
+/// rejection if it has one. Returns `None` if no event is ahead.
 pub async fn blocking_event(
     session: &SqlSession,
     slot: &str,
@@ -111,9 +119,11 @@ pub async fn blocking_event(
 ) -> Result<Option<(String, Option<String>)>, Failure> {
     let position = place.commit_lsn.to_string();
     let ordinal = i64::from(place.ordinal);
-    // `own` is the event at `place`, and `head` is an earlier event that it waits for. That event is either in the same queue, or in
-    // the queue for the events of the same key that have no route, and so no sink. `unrouted` is a copy of `own` with a NULL sink.
-    // `queue_hash_sql` computes the second queue's `unit_hash` from the sink and key of `unrouted`, and the table's name in `own`.
+    // `own` is the event at `place`, and `head` is an earlier event that it waits for. That event
+    // is either in the same queue, or in the queue for the events of the same key that have no
+    // route, and so no sink. `unrouted` is a copy of `own` with a NULL sink. `queue_hash_sql`
+    // computes the second queue's `unit_hash` from the sink and key of `unrouted`, and the table's
+    // name in `own`.
     let sql = format!(
         "SELECT head.id, head.reason FROM pgoutbox.parked AS own
          CROSS JOIN LATERAL (SELECT NULL::text AS sink, own.key, own.commit_lsn, own.ordinal) AS unrouted
@@ -129,7 +139,8 @@ pub async fn blocking_event(
     }))
 }
 
-/// Summarizes the stored events, other than skipped ones, that were committed by `time` or before the transaction `xmax`.
+/// Summarizes the stored events, other than skipped ones, that were committed by `time` or before
+/// the transaction `xmax`.
 ///
 /// The groups are ordered by their oldest events, except that the transient ones come last.
 pub async fn undelivered_before(

@@ -1,7 +1,9 @@
-//! Computes the receipt keys of the events in `pgoutbox.parked`. A receipt key is a digest of an event's ID and creation time.
+//! Computes the receipt keys of the events in `pgoutbox.parked`. A receipt key is a digest of an
+//! event's ID and creation time.
 //!
-//! A parked event's outbox row counts as processed before the event has a receipt. The audit therefore accepts a stored
-//! event in place of a receipt, and needs to identify both in the same way.
+//! A parked event's outbox row counts as processed before the event has a receipt. The audit
+//! therefore accepts a stored event in place of a receipt, and needs to identify both in the same
+//! way.
 
 use tokio_postgres::SimpleQueryRow;
 
@@ -27,13 +29,15 @@ pub struct StoredIdentity {
     pub created: Option<Timestamp>,
     /// The transaction that last wrote the event's row in `pgoutbox.parked`.
     pub xmin: u32,
-    /// Whether the event is still parked, rather than skipped or a dead letter, and so has no receipt yet.
+    /// Whether the event is still parked, rather than skipped or a dead letter, and so has no
+    /// receipt yet.
     pub is_waiting: bool,
 }
 
-/// Returns the identities of the events that the relays with these `slots` have stored at `places`, or of all their events
-/// if that is `None`. `config` looks up a table's configuration, which determines its creation time column.
-/// `description` looks up the table itself, if the caller has it, in case that column was renamed.
+/// Returns the identities of the events that the relays with these `slots` have stored at `places`,
+/// or of all their events if that is `None`. `config` looks up a table's configuration, which
+/// determines its creation time column. `description` looks up the table itself, if the caller has
+/// it, in case that column was renamed.
 pub async fn stored_identities<'a>(
     session: &SqlSession,
     slots: &[String],
@@ -45,12 +49,14 @@ pub async fn stored_identities<'a>(
     let condition = match places {
         None => format!("slot = ANY ({slots})"),
         Some(places) => {
-            // A place consists of a commit LSN, here called its position, and the event's ordinal within that transaction.
+            // A place consists of a commit LSN, here called its position, and the event's ordinal
+            // within that transaction.
             let (positions, ordinals) = place_arrays(places);
             // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
-            // The condition pairs each slot (`relay.slot`) with each place (`place`). For each pair, this subquery looks the rows up in the
-            // primary key. The outer query then fetches them by their `ctid`.
+            // The condition pairs each slot (`relay.slot`) with each place (`place`). For each
+            // pair, this subquery looks the rows up in the primary key. The outer query
+            // then fetches them by their `ctid`.
             let rows_at_place = rows_at_place_sql("relay.slot", "place");
             format!(
                 "ctid = ANY (ARRAY(
@@ -60,8 +66,9 @@ pub async fn stored_identities<'a>(
             )
         }
     };
-    // The outbox row is stored as parallel arrays of column names, types and values. The subquery turns each of its timestamp columns
-    // into `[name, type, value]`, and `creation_time` picks one of those.
+    // The outbox row is stored as parallel arrays of column names, types and values. The subquery
+    // turns each of its timestamp columns into `[name, type, value]`, and `creation_time` picks
+    // one of those.
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
@@ -92,7 +99,8 @@ pub async fn stored_identities<'a>(
     Ok(found)
 }
 
-/// Picks the event's creation time from `times`, a JSON array with the name, type OID and value of each timestamp column.
+/// Picks the event's creation time from `times`, a JSON array with the name, type OID and value of
+/// each timestamp column.
 fn creation_time(config: &TableConfig, table: Option<&Table>, times: &str) -> Option<Timestamp> {
     let times: Vec<(String, u32, Option<String>)> = serde_json::from_str(times).ok()?;
     let (columns, values): (Vec<_>, Vec<_>) = times

@@ -1,8 +1,10 @@
-//! Reads pages of parked keys and events for the HTTP endpoint, which must answer quickly even if the table is full.
+//! Reads pages of parked keys and events for the HTTP endpoint, which must answer quickly even if
+//! the table is full.
 //!
-//! The table is nearly empty until an outage fills it, so its statistics mislead the planner. Each query therefore asks for
-//! the order of one index, and disables sorting. The index `parked_unit` is ordered by queue (`unit_hash`) and then by place
-//! (`commit_lsn`, `ordinal`), and the primary key by place alone.
+//! The table is nearly empty until an outage fills it, so its statistics mislead the planner. Each
+//! query therefore asks for the order of one index, and disables sorting. The index `parked_unit`
+//! is ordered by queue (`unit_hash`) and then by place (`commit_lsn`, `ordinal`), and the primary
+//! key by place alone.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ const IN_INDEX_ORDER: Limits = Limits::INHERITED
     .with(QuerySetting::NoParallelWorkers)
     .with_statement(Duration::from_secs(8));
 
-/// Returns up to `limit` queues that have waiting events, ordered by their hashes, which must exceed `after`.
+/// Returns up to `limit` queues that have waiting events, ordered by their hashes, which must
+/// exceed `after`.
 pub async fn list_queues(
     session: &SqlSession,
     slot: &str,
@@ -44,8 +47,8 @@ pub async fn list_queues(
     session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
 }
 
-/// Returns the first `limit` selected events, oldest first, and any further ones at the place of the last. Skipped events
-/// are left out.
+/// Returns the first `limit` selected events, oldest first, and any further ones at the place of
+/// the last. Skipped events are left out.
 pub async fn list_events(
     session: &SqlSession,
     slot: &str,
@@ -62,7 +65,8 @@ pub async fn list_events(
         conditions.push(format!("(commit_lsn, ordinal) > ('{commit_lsn}'::pg_lsn, {ordinal})"));
     }
     if let Some(key) = &selection.key {
-        // The operator may give the key as the application wrote it, or with the escapes that a listing shows.
+        // The operator may give the key as the application wrote it, or with the escapes that a
+        // listing shows.
         let encoding = read_encoding(session).await?;
         let escaped = encoding.escape(key.as_bytes());
         let spellings =
@@ -80,8 +84,9 @@ pub async fn list_events(
     session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
 }
 
-/// Returns the condition that `unit_hash` equals the SQL expression `hash`. With `=`, the planner would drop that column from
-/// the `ORDER BY`, and could then scan the events of all queues in the primary key.
+/// Returns the condition that `unit_hash` equals the SQL expression `hash`. With `=`, the planner
+/// would drop that column from the `ORDER BY`, and could then scan the events of all queues in the
+/// primary key.
 fn is_in_queue_sql(hash: &str) -> String {
     format!("unit_hash >= {hash} AND unit_hash <= {hash}")
 }

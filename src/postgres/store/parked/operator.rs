@@ -1,4 +1,5 @@
-//! Runs the queries behind `pgoutbox parked`, with which an operator lists, shows, skips and retries stored events.
+//! Runs the queries behind `pgoutbox parked`, with which an operator lists, shows, skips and
+//! retries stored events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
 pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// The select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator can type them into a filter.
+/// The select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator can type
+/// them into a filter.
 pub(super) const SUMMARY_COLUMNS: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
@@ -26,11 +28,12 @@ last_tried_at, parked_at, skipped_at, skipped_by, skip_reason,
 size + (SELECT coalesce(sum(omitted), 0)::bigint FROM unnest(column_lengths) AS omitted) AS bytes,
 class IS NOT DISTINCT FROM 'poison' AS is_poison";
 
-/// An SQL expression for `schema.table`. A logical message has no schema, and yields only its prefix.
+/// An SQL expression for `schema.table`. A logical message has no schema, and yields only its
+/// prefix.
 const QUALIFIED_TABLE_SQL: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
 
-/// A [`ParkedFilter`] as query parameters. Each list has the operator's texts both verbatim and escaped, so that either
-/// spelling matches. `None` matches every event.
+/// A [`ParkedFilter`] as query parameters. Each list has the operator's texts both verbatim and
+/// escaped, so that either spelling matches. `None` matches every event.
 struct FilterParameters {
     ids: Option<Vec<String>>,
     /// An aggregate ID, or the parts of an ordering key joined with `/`.
@@ -51,7 +54,8 @@ impl FilterParameters {
             let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
         };
-        // `held` is not a condition. It lists events in the relay's memory, which only `check_unambiguous` needs.
+        // `held` is not a condition. It lists events in the relay's memory, which only
+        // `check_unambiguous` needs.
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let has_condition =
             !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
@@ -65,12 +69,14 @@ impl FilterParameters {
         [&self.ids, &self.key, &self.to, &self.cause, &self.table]
     }
 
-    /// Returns the SQL condition on a stored event. It expects [`Self::parameters`] from the number `first_parameter` on.
+    /// Returns the SQL condition on a stored event. It expects [`Self::parameters`] from the number
+    /// `first_parameter` on.
     fn condition(first_parameter: usize) -> String {
         let [ids, key, to, cause, table] =
             [0, 1, 2, 3, 4].map(|offset| format!("${}", first_parameter + offset));
-        // A RabbitMQ destination is stored as `exchange X, routing key Y` or `default exchange, routing key Y`, and `to` may
-        // name either part. 14 is the length of `, routing key `.
+        // A RabbitMQ destination is stored as `exchange X, routing key Y` or `default exchange,
+        // routing key Y`, and `to` may name either part. 14 is the length of `, routing key
+        // `.
         format!(
             "({ids}::text[] IS NULL OR id = ANY ({ids}))
              AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {QUALIFIED_TABLE_SQL} = ANY ({table}))
@@ -93,7 +99,8 @@ pub(super) async fn read_encoding(session: &SqlSession) -> Result<TextEncoding, 
     Ok(TextEncoding::from_server_encoding(encoding.get(0)))
 }
 
-/// Returns up to `limit` events that match `filter`, are in one of the `states` and follow the place `after`, oldest first.
+/// Returns up to `limit` events that match `filter`, are in one of the `states` and follow the
+/// place `after`, oldest first.
 pub async fn find(
     session: &SqlSession,
     slot: &str,
@@ -174,7 +181,8 @@ pub async fn check_unambiguous(
         .fix(format!("select one table, for example with {}", examples.join(" or "))))
 }
 
-/// Returns the stored events with this ID, including their column values. There is usually only one.
+/// Returns the stored events with this ID, including their column values. There is usually only
+/// one.
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
     struct EventWithColumns {
@@ -183,7 +191,8 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
         line: ParkedEventSummary,
         column_names: Vec<String>,
         column_values: Vec<Option<String>>,
-        /// The length of each value that was too large to store, or `None` if all values are stored.
+        /// The length of each value that was too large to store, or `None` if all values are
+        /// stored.
         column_lengths: Option<Vec<Option<u64>>>,
     }
 
@@ -208,8 +217,8 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
     Ok(found.into_iter().map(to_parked_row).collect())
 }
 
-/// Skips the parked, halted and dead events that match `filter`, and returns their places. Their rows stay, and record
-/// why, when and by whom they were skipped.
+/// Skips the parked, halted and dead events that match `filter`, and returns their places. Their
+/// rows stay, and record why, when and by whom they were skipped.
 pub async fn skip(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -234,7 +243,8 @@ pub async fn skip(
          FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
         FilterParameters::condition(/* first_parameter */ 5)
     );
-    // These two texts are only displayed, so characters that the database cannot store are replaced instead of being escaped.
+    // These two texts are only displayed, so characters that the database cannot store are replaced
+    // instead of being escaped.
     let reason = holder.encoding.replace_unsupported(reason);
     let skipped_by = holder.encoding.replace_unsupported(skipped_by);
     let leading_parameters: [&(dyn ToSql + Sync); 2] = [&reason, &skipped_by];
@@ -242,8 +252,8 @@ pub async fn skip(
     holder.execute_fenced(session, "skipping parked events", &sql, &parameters).await
 }
 
-/// Prepares a retry of the events that match `filter`, and returns the first place of each queue that has one.
-/// Dead and skipped events are parked again, but only if the filter names their IDs.
+/// Prepares a retry of the events that match `filter`, and returns the first place of each queue
+/// that has one. Dead and skipped events are parked again, but only if the filter names their IDs.
 pub async fn requeue(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -261,8 +271,9 @@ pub async fn requeue(
         let states =
             [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead, ParkedState::Skipped];
         check_unambiguous(session, &holder.slot, filter, &states).await?;
-        // The relay identifies waiting events by their places, but after a configuration change two events can share one.
-        // So an event is not requeued while another waits at its place.
+        // The relay identifies waiting events by their places, but after a configuration change two
+        // events can share one. So an event is not requeued while another waits at its
+        // place.
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept
              SET fate = 'parked', skipped_at = NULL, skip_reason = NULL, skipped_by = NULL
@@ -284,8 +295,9 @@ pub async fn requeue(
             .await?;
     }
 
-    // `unit` has one row for each queue with a matching event. A place is converted to the array `[LSN as a number, ordinal]`, so
-    // that `min` can find the queue's first one. The outer query formats that as `LSN:ordinal`.
+    // `unit` has one row for each queue with a matching event. A place is converted to the array
+    // `[LSN as a number, ordinal]`, so that `min` can find the queue's first one. The outer
+    // query formats that as `LSN:ordinal`.
     let sql = format!(
         "SELECT concat('0/0'::pg_lsn + place[1]::numeric, ':', place[2]) AS place
          FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place

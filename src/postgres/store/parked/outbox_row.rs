@@ -1,9 +1,10 @@
 //! Relates the events in `pgoutbox.parked` to the outbox rows that they came from.
 //!
-//! A stored event has its row in the parallel arrays `column_names`, `column_types` and `column_values`. An oversized value is
-//! omitted, and `column_lengths` has its length. Such a value must be read from the outbox row, so retention keeps that row.
-//! Names and IDs are stored in the `escape` format of `bytea`, and so are the values if `is_escaped` is set.
-//! Only `parked` and `halted` events still await delivery.
+//! A stored event has its row in the parallel arrays `column_names`, `column_types` and
+//! `column_values`. An oversized value is omitted, and `column_lengths` has its length. Such a
+//! value must be read from the outbox row, so retention keeps that row. Names and IDs are stored in
+//! the `escape` format of `bytea`, and so are the values if `is_escaped` is set. Only `parked` and
+//! `halted` events still await delivery.
 
 use std::collections::HashSet;
 
@@ -19,8 +20,8 @@ use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "looking up an event's outbox row";
 
-/// An SQL expression for the encoding in which the relay exchanges values as bytes. It is UTF-8, except in a `SQL_ASCII`
-/// database, whose texts may not be valid UTF-8.
+/// An SQL expression for the encoding in which the relay exchanges values as bytes. It is UTF-8,
+/// except in a `SQL_ASCII` database, whose texts may not be valid UTF-8.
 pub(super) const VALUE_ENCODING_SQL: &str =
     "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
 
@@ -36,8 +37,8 @@ pub(super) async fn exists(
     Ok(found.is_some_and(|found| found.get(0)))
 }
 
-/// Reads the current values of `columns` from the event's row, as the slot would send them. Returns `None` if the row is
-/// gone, if a value is NULL, or if together they exceed `max_bytes`.
+/// Reads the current values of `columns` from the event's row, as the slot would send them. Returns
+/// `None` if the row is gone, if a value is NULL, or if together they exceed `max_bytes`.
 pub(super) async fn read_values(
     session: &SqlSession,
     event: &OutboxEvent,
@@ -46,7 +47,8 @@ pub(super) async fn read_values(
     max_bytes: usize,
 ) -> Result<Option<Vec<Vec<u8>>>, Failure> {
     let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(None) };
-    // SQL's `format` uses the type's output function, as the slot does. A cast to `text` can give another result, as for `boolean`.
+    // SQL's `format` uses the type's output function, as the slot does. A cast to `text` can give
+    // another result, as for `boolean`.
     let text = |name: &String| format!("convert_to(format('%s', {name}), {VALUE_ENCODING_SQL})");
     let names: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
     let texts: Vec<_> = names.iter().map(text).collect();
@@ -63,13 +65,16 @@ pub(super) async fn read_values(
     Ok(found.map(|found| found.get(0)))
 }
 
-/// Returns a query for the IDs of the rows that retention must keep, because a stored event omits some of their values.
+/// Returns a query for the IDs of the rows that retention must keep, because a stored event omits
+/// some of their values.
 ///
-/// The query considers the stored events of all tables, because `table` may have had another name when they were parked. The ID
-/// column may have been renamed too. So if an event has no column with the current name, the second half of the `UNION` returns
-/// each of its values that has the ID's type. One of those is the ID, and the others at worst keep a few more rows.
+/// The query considers the stored events of all tables, because `table` may have had another name
+/// when they were parked. The ID column may have been renamed too. So if an event has no column
+/// with the current name, the second half of the `UNION` returns each of its values that has the
+/// ID's type. One of those is the ID, and the others at worst keep a few more rows.
 pub fn referenced_ids_sql(table: &Table) -> String {
-    // `column_lengths` is NULL unless a value was omitted. An empty schema stands for a logical message, which has no outbox row.
+    // `column_lengths` is NULL unless a value was omitted. An empty schema stands for a logical
+    // message, which has no outbox row.
     let omits_values = "table_schema <> '' AND column_lengths IS NOT NULL";
     format!(
         "{} UNION ALL
@@ -86,7 +91,8 @@ pub fn referenced_ids_sql(table: &Table) -> String {
     )
 }
 
-/// Returns a query for the IDs of the table's stored events that the relay with this `slot` has yet to deliver.
+/// Returns a query for the IDs of the table's stored events that the relay with this `slot` has yet
+/// to deliver.
 pub fn parked_ids_sql(table: &Table, slot: &str) -> String {
     let slot = literal(slot);
     let schema = escaped_forms_sql(&table.name.schema);
@@ -97,15 +103,16 @@ pub fn parked_ids_sql(table: &Table, slot: &str) -> String {
     stored_ids_sql(table, &is_waiting)
 }
 
-/// Returns for each of `events` whether the relay with this `slot` has stored it as parked, skipped or a dead letter.
+/// Returns for each of `events` whether the relay with this `slot` has stored it as parked, skipped
+/// or a dead letter.
 pub async fn are_stored(
     session: &SqlSession,
     slot: &str,
     table: &TableName,
     events: &[&OutboxEvent],
 ) -> Result<Vec<bool>, Failure> {
-    // Non-ASCII characters are escaped in some database encodings but not in others. The encoding is not known here, so the query
-    // looks for both forms of each ID.
+    // Non-ASCII characters are escaped in some database encodings but not in others. The encoding
+    // is not known here, so the query looks for both forms of each ID.
     let ids = events.iter().filter_map(|it| it.text(Role::Id));
     let mut ids: Vec<_> = ids
         .flat_map(|id| {
@@ -123,7 +130,8 @@ pub async fn are_stored(
     let rows =
         session.query_text_rows("reading `pgoutbox.parked`", Limits::INHERITED, &sql).await?;
 
-    // An ID may be unique only within its aggregate, so events are compared by `[id, aggregate_id]`.
+    // An ID may be unique only within its aggregate, so events are compared by `[id,
+    // aggregate_id]`.
     let stored: HashSet<_> =
         rows.iter().map(|row| [0, 1].map(|column| row.get(column).map(unescape))).collect();
     let identity = |event: &OutboxEvent| {
@@ -133,10 +141,12 @@ pub async fn are_stored(
     Ok(events.iter().map(is_stored).collect())
 }
 
-/// Returns a query for the IDs of the stored events that meet `condition`, as PostgreSQL prints the ID column of `table`.
+/// Returns a query for the IDs of the stored events that meet `condition`, as PostgreSQL prints the
+/// ID column of `table`.
 ///
-/// The query takes the ID from `column_values` if it can, and otherwise from the column `id`. The latter has the ID as the relay
-/// formats it, which differs from PostgreSQL's text for types such as `char(n)` and timestamps.
+/// The query takes the ID from `column_values` if it can, and otherwise from the column `id`. The
+/// latter has the ID as the relay formats it, which differs from PostgreSQL's text for types such
+/// as `char(n)` and timestamps.
 fn stored_ids_sql(table: &Table, condition: &str) -> String {
     format!(
         "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
@@ -153,15 +163,17 @@ fn unescape_sql(text: &str) -> String {
     format!("convert_from(decode({text}, 'escape'), {VALUE_ENCODING_SQL})")
 }
 
-/// Returns an SQL list of the escaped forms that `name` can have, depending on the database's encoding.
+/// Returns an SQL list of the escaped forms that `name` can have, depending on the database's
+/// encoding.
 pub(super) fn escaped_forms_sql(name: &str) -> String {
     [TextEncoding::Unicode, TextEncoding::Ascii]
         .map(|it| literal(&it.escape(name.as_bytes())))
         .join(", ")
 }
 
-/// Returns the `FROM` and `WHERE` clauses that select the event's row. They match nothing if the row is ambiguous.
-/// Returns `None` for a logical message, or if the event's ID does not come from a column.
+/// Returns the `FROM` and `WHERE` clauses that select the event's row. They match nothing if the
+/// row is ambiguous. Returns `None` for a logical message, or if the event's ID does not come from
+/// a column.
 async fn row_lookup_sql(
     session: &SqlSession,
     event: &OutboxEvent,
@@ -178,7 +190,8 @@ async fn row_lookup_sql(
         return Ok(None);
     }
 
-    // The ID alone may not be unique, so the columns of a unique index, or else the aggregate ID, must match too.
+    // The ID alone may not be unique, so the columns of a unique index, or else the aggregate ID,
+    // must match too.
     let table = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
     let key_columns = unique_key(session, &table, &id_column).await?;
     let key_columns =
@@ -201,7 +214,8 @@ async fn row_lookup_sql(
     Ok(Some(format!("{from_where} AND (SELECT count(*) {from_where}) = 1")))
 }
 
-/// Treats a failure that a retry would repeat, such as a missing table, column or privilege, as a missing row.
+/// Treats a failure that a retry would repeat, such as a missing table, column or privilege, as a
+/// missing row.
 fn none_on_persistent_failure<T>(result: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
     match result {
         Err(failure) if is_persistent(&failure) => Ok(None),

@@ -1,4 +1,5 @@
-//! Reads `pgoutbox.parked`: a summary when a session starts, and pages of events when the relay retries them.
+//! Reads `pgoutbox.parked`: a summary when a session starts, and pages of events when the relay
+//! retries them.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -24,12 +25,14 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals};
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
-/// Selects the first event of each queue, and the number of its events. An event without a key has a queue of its own.
+/// Selects the first event of each queue, and the number of its events. An event without a key has
+/// a queue of its own.
 fn queues_query() -> String {
     // This subquery finds the rows of the slot `$1` at the `commit_lsn` and `ordinal` of `unit`.
     let rows_at_first_place = rows_at_place_sql("$1", "unit");
-    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue. Subtracting `0/0` turns an LSN
-    // into a number, and adding that number to `0/0` turns it back.
+    // Each place is converted to an array of two numbers, so that `min` can find the first of each
+    // queue. Subtracting `0/0` turns an LSN into a number, and adding that number to `0/0`
+    // turns it back.
     format!(
         "SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
                 first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
@@ -72,8 +75,9 @@ pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueS
         table: unescape_string(&row.table_name),
         key: unescape_key(row.key.as_deref()),
         first: Place { commit_lsn: row.commit_lsn, ordinal: row.ordinal },
-        // A fix encloses its commands in backticks, and may contain the destination's name. If that name has a backtick too, part of it
-        // could be mistaken for a command, so the fix is dropped.
+        // A fix encloses its commands in backticks, and may contain the destination's name. If that
+        // name has a backtick too, part of it could be mistaken for a command, so the fix
+        // is dropped.
         refusal: row.refusal.without_ambiguous_fix(&row.destination).to_refusal(),
         destination: unescape_string(&row.destination),
         id: unescape_string(&row.id),
@@ -82,8 +86,9 @@ pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueS
     Ok(found.into_iter().map(summarize).collect())
 }
 
-/// Returns the place and ID of each settled event that is stored at or after `commit_lsn`, so that the relay recognizes it
-/// if the slot sends it again. The ID is needed because a place may be another event's after a configuration change.
+/// Returns the place and ID of each settled event that is stored at or after `commit_lsn`, so that
+/// the relay recognizes it if the slot sends it again. The ID is needed because a place may be
+/// another event's after a configuration change.
 pub async fn settled_since(
     session: &SqlSession,
     slot: &str,
@@ -143,10 +148,12 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 
 /// Loads one page of events from each queue, starting at its place in `page_starts`.
 ///
-/// Queues are read in that order until the events total `max_bytes`, but at least one event is loaded. A queue that did not
-/// fit gets no page, and must be requested again. One that no longer exists gets an empty page.
+/// Queues are read in that order until the events total `max_bytes`, but at least one event is
+/// loaded. A queue that did not fit gets no page, and must be requested again. One that no longer
+/// exists gets an empty page.
 ///
-/// Columns get their roles from the current configuration. If their table is no longer configured, they have none.
+/// Columns get their roles from the current configuration. If their table is no longer configured,
+/// they have none.
 pub async fn load(
     session: &SqlSession,
     slot: &str,
@@ -188,8 +195,8 @@ pub async fn load(
     Ok(add_pages_for_removed_queues(page_starts, pages))
 }
 
-/// Adds the catalog's *declarations* to the events: the details of each column, such as its default. Kafka Connect's
-/// encodings need them to treat these events like live ones.
+/// Adds the catalog's *declarations* to the events: the details of each column, such as its
+/// default. Kafka Connect's encodings need them to treat these events like live ones.
 async fn add_declarations(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -211,17 +218,24 @@ async fn add_declarations(
     Ok(())
 }
 
-/// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and then reads those that fit.
+/// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and
+/// then reads those that fit.
 ///
-/// 1. `wanted` has the start of each page, from the LSNs in `$2` and the ordinals in `$3`. `nth` numbers the pages from 1.
-/// 2. `first` is the event at that place in the slot `$1`, which identifies the queue. If several rows have that place, a parked one wins.
-/// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event only supplies the next place.
-/// 4. `found` adds `total`, the running sum of the sizes. `$5` limits it, except for the very first event, whose `total` is its size.
-/// 5. `event` fetches each remaining row in full by its `ctid`. `OFFSET 0` keeps the planner from turning that lookup into a join.
+/// 1. `wanted` has the start of each page, from the LSNs in `$2` and the ordinals in `$3`. `nth`
+///    numbers the pages from 1.
+/// 2. `first` is the event at that place in the slot `$1`, which identifies the queue. If several
+///    rows have that place, a parked one wins.
+/// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event
+///    only supplies the next place.
+/// 4. `found` adds `total`, the running sum of the sizes. `$5` limits it, except for the very first
+///    event, whose `total` is its size.
+/// 5. `event` fetches each remaining row in full by its `ctid`. `OFFSET 0` keeps the planner from
+///    turning that lookup into a join.
 ///
-/// Step 3 must use the index `parked_unit`, which sorts by `unit_hash` and then by place. It therefore bounds `unit_hash` with `>=`
-/// and `<=`. With `=`, the planner would drop that column from the `ORDER BY`, and could choose the primary key, which sorts by
-/// place alone and would scan the events of all other queues too.
+/// Step 3 must use the index `parked_unit`, which sorts by `unit_hash` and then by place. It
+/// therefore bounds `unit_hash` with `>=` and `<=`. With `=`, the planner would drop that column
+/// from the `ORDER BY`, and could choose the primary key, which sorts by place alone and would scan
+/// the events of all other queues too.
 fn pages_query() -> String {
     let event = COLUMNS.map(|(name, _)| format!("event.{name}")).join(", ");
     let rows_at_wanted_place = rows_at_place_sql("$1", "wanted");
@@ -282,8 +296,9 @@ impl<'a> LoadedRow<'a> {
     }
 }
 
-/// Adds an empty page for each queue that no longer exists. A queue that was requested after the last loaded page gets
-/// no empty page, because the byte limit may be the only reason why it returned no events.
+/// Adds an empty page for each queue that no longer exists. A queue that was requested after the
+/// last loaded page gets no empty page, because the byte limit may be the only reason why it
+/// returned no events.
 fn add_pages_for_removed_queues(
     page_starts: &[Place],
     mut pages: Vec<ParkedPage>,
@@ -300,7 +315,8 @@ fn add_pages_for_removed_queues(
     pages
 }
 
-/// Adds the values that are stored only in the outbox row, if that exists and they fit `max_event_size`.
+/// Adds the values that are stored only in the outbox row, if that exists and they fit
+/// `max_event_size`.
 pub(super) async fn fetch_omitted(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -343,8 +359,8 @@ pub(super) fn decode_event(stored: &StoredEvent<'_>, shape: Arc<Shape>) -> Parke
     }
 }
 
-/// Builds the event's row. `fetched_values` has the omitted values in column order, or is empty if they were not read from
-/// the outbox row.
+/// Builds the event's row. `fetched_values` has the omitted values in column order, or is empty if
+/// they were not read from the outbox row.
 fn build_tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
     let values: Vec<_> = (0..stored.column_values.len()).map(|index| stored.value(index)).collect();
     let lengths = stored.column_lengths.iter().flatten().chain(std::iter::repeat(&None));

@@ -1,7 +1,9 @@
-//! Updates the events in `pgoutbox.parked` after a change of the configuration, or a rename of their table or its columns.
-//! Otherwise a live event could overtake a parked one that is still stored under its old sink or ordering key.
+//! Updates the events in `pgoutbox.parked` after a change of the configuration, or a rename of
+//! their table or its columns. Otherwise a live event could overtake a parked one that is still
+//! stored under its old sink or ordering key.
 //!
-//! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it. In the updates, the relation `given` has a row's new values.
+//! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update
+//! recomputes it. In the updates, the relation `given` has a row's new values.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +31,8 @@ const MAX_PAGE_EVENTS: usize = 1000;
 /// A page ends with the event that reaches or exceeds this total size.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// A row's primary key within its slot: `commit_lsn` and `ordinal`, which form the event's place, and `id_hash`, a hash of its ID.
+/// A row's primary key within its slot: `commit_lsn` and `ordinal`, which form the event's place,
+/// and `id_hash`, a hash of its ID.
 type Cursor = (Lsn, i64, i64);
 
 /// The cursor that precedes every row.
@@ -47,10 +50,11 @@ impl<'a> PageRow<'a> {
     }
 }
 
-/// Gives every stored event its current column names, sink, destination and ordering key. This includes dead and skipped
-/// events, which an operator can requeue at any time.
+/// Gives every stored event its current column names, sink, destination and ordering key. This
+/// includes dead and skipped events, which an operator can requeue at any time.
 ///
-/// It must complete before each session. Rows are independent of each other, so the next call finishes an interrupted one.
+/// It must complete before each session. Rows are independent of each other, so the next call
+/// finishes an interrupted one.
 pub async fn reroute(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -85,9 +89,11 @@ pub async fn reroute(
             }
             let mut event = read::decode_event(&row.stored, shape);
 
-            // An assignment is an event's sink, destination and ordering key. This one follows from the current configuration.
+            // An assignment is an event's sink, destination and ordering key. This one follows from
+            // the current configuration.
             let mut assignment = rerouter.assign(&event);
-            // The route or the key may depend on a value that was too large to store, and must be fetched from the outbox row.
+            // The route or the key may depend on a value that was too large to store, and must be
+            // fetched from the outbox row.
             if row.stored.has_omitted_values()
                 && (assignment.sink.is_none() || assignment.key.is_none())
             {
@@ -120,9 +126,11 @@ pub async fn reroute(
     Ok(())
 }
 
-/// Moves the stored events of each table from its old name to its new one. Call [`reroute`] afterwards.
+/// Moves the stored events of each table from its old name to its new one. Call [`reroute`]
+/// afterwards.
 ///
-/// This is one statement, so tables can swap names, and it can be part of the transaction that records the new names.
+/// This is one statement, so tables can swap names, and it can be part of the transaction that
+/// records the new names.
 pub async fn rename_tables(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -155,7 +163,8 @@ pub async fn rename_tables(
         .map(drop)
 }
 
-/// Reads the next page of the relay's stored events in primary key order, with the columns of a [`PageRow`].
+/// Reads the next page of the relay's stored events in primary key order, with the columns of a
+/// [`PageRow`].
 async fn read_page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row>, Failure> {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let sql = format!(
@@ -173,7 +182,8 @@ async fn read_page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Ve
     session.query_in_index_order(ERROR_CONTEXT, &sql, &parameters).await
 }
 
-/// Builds the JSON record with which [`write_changes`] stores a row's new sink, destination, key and column names.
+/// Builds the JSON record with which [`write_changes`] stores a row's new sink, destination, key
+/// and column names.
 fn change_record(
     PageRow { id_hash, stored }: &PageRow<'_>,
     assignment: &Assignment,
@@ -190,7 +200,8 @@ fn change_record(
     })
 }
 
-/// Writes the records that [`change_record`] has built. Fails if one of their rows no longer exists.
+/// Writes the records that [`change_record`] has built. Fails if one of their rows no longer
+/// exists.
 async fn write_changes(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -207,7 +218,8 @@ async fn write_changes(
          WHERE found.id_hash = given.id_hash AND kept.ctid = found.ctid",
         // The sink and key come from the change, and the table's name from the stored row.
         queue_hash_sql("given", "kept"),
-        // This subquery finds the rows of the slot `$1` at the change's `commit_lsn` and `ordinal`.
+        // This subquery finds the rows of the slot `$1` at the change's `commit_lsn` and
+        // `ordinal`.
         rows_at_place_sql("$1", "given")
     );
     let expected = changes.len();
@@ -221,7 +233,8 @@ async fn write_changes(
     Ok(())
 }
 
-/// Returns the table of a parked event if the configuration maps none of its stored columns to the ID or to the payload.
+/// Returns the table of a parked event if the configuration maps none of its stored columns to the
+/// ID or to the payload.
 fn unmapped_table(event: &ParkedEvent) -> Option<String> {
     let shape = &event.event.shape;
     let lacks_role =

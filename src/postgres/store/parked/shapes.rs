@@ -1,5 +1,5 @@
-//! Builds the shapes of stored events under the current configuration. An event is stored with the names of its columns, which
-//! a migration may have changed since.
+//! Builds the shapes of stored events under the current configuration. An event is stored with the
+//! names of its columns, which a migration may have changed since.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -36,7 +36,8 @@ impl<'a> StoredShapes<'a> {
         }
     }
 
-    /// Returns the event's shape. If its columns do not fit the cached description of its table, that is read again, once per pass.
+    /// Returns the event's shape. If its columns do not fit the cached description of its table,
+    /// that is read again, once per pass.
     pub(super) async fn look_up(
         &mut self,
         session: &SqlSession,

@@ -1,6 +1,7 @@
 //! Converts between a parked event and its row in `pgoutbox.parked`.
 //!
-//! The event's outbox row is stored as parallel arrays of column names, types and values. An oversized value is omitted, and only its length is stored. Bytes that the database's encoding
+//! The event's outbox row is stored as parallel arrays of column names, types and values. An
+//! oversized value is omitted, and only its length is stored. Bytes that the database's encoding
 //! cannot represent are escaped, so that the event can be restored exactly.
 
 mod decode;
@@ -19,7 +20,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
-/// A larger value is omitted, because the server could not parse it as part of the JSON in which events are written.
+/// A larger value is omitted, because the server could not parse it as part of the JSON in which
+/// events are written.
 const MAX_STORED_VALUE_BYTES: usize = 64 << 20;
 /// The approximate size of a stored row without its values and key.
 const ROW_OVERHEAD_BYTES: usize = 256;
@@ -54,19 +56,22 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
     ("size", "bigint"),
 ];
 
-/// An SQL condition for the *pending* dead letters, which have yet to reach their dead-letter destination.
+/// An SQL condition for the *pending* dead letters, which have yet to reach their dead-letter
+/// destination.
 ///
-/// The column `class` normally has only the kind of the latest failure, such as `transient`. For a pending dead letter, a space and the
-/// event's original rejection as JSON are appended, which is what this pattern matches. This format needs no new column. An earlier
-/// release does not recognize such a value, and treats it as `fixable`, the class of failures that need an operator.
+/// The column `class` normally has only the kind of the latest failure, such as `transient`. For a
+/// pending dead letter, a space and the event's original rejection as JSON are appended, which is
+/// what this pattern matches. This format needs no new column. An earlier release does not
+/// recognize such a value, and treats it as `fixable`, the class of failures that need an operator.
 pub(super) const IS_PENDING_DEAD_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
 /// The columns that [`StoredRefusal`] has.
 pub(super) const REFUSAL_COLUMNS: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
-/// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON, and read as JSON or
-/// [column by column](decode). Its names, IDs and keys are always escaped, and `column_values` only if `is_escaped` is set.
+/// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON,
+/// and read as JSON or [column by column](decode). Its names, IDs and keys are always escaped, and
+/// `column_values` only if `is_escaped` is set.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredEvent<'a> {
     pub(super) commit_lsn: Lsn,
@@ -93,22 +98,26 @@ pub(super) struct StoredEvent<'a> {
     pub(super) column_types: Vec<u32>,
     /// A value is `None` if it is NULL or omitted.
     pub(super) column_values: Vec<Option<Cow<'a, str>>>,
-    /// For each column, the length in bytes of its value if that is omitted. It is `None` if no value is omitted.
+    /// For each column, the length in bytes of its value if that is omitted. It is `None` if no
+    /// value is omitted.
     pub(super) column_lengths: Option<Vec<Option<u32>>>,
-    /// Whether `column_values` are escaped. All of them are if the database cannot store one of them verbatim.
+    /// Whether `column_values` are escaped. All of them are if the database cannot store one of
+    /// them verbatim.
     pub(super) is_escaped: bool,
     /// The approximate size of the stored row in bytes.
     size: usize,
 }
 
-/// The history of an event's failed deliveries. It is empty for an event that only waits behind another.
+/// The history of an event's failed deliveries. It is empty for an event that only waits behind
+/// another.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredRefusal {
     /// The error code of the latest failure.
     code: Option<String>,
     reason: Option<String>,
     fix: Option<String>,
-    /// The name of the [`FailureClass`], possibly with the suffix that [`IS_PENDING_DEAD_LETTER`] describes.
+    /// The name of the [`FailureClass`], possibly with the suffix that [`IS_PENDING_DEAD_LETTER`]
+    /// describes.
     class: Option<String>,
     attempts: u32,
     first_tried_at: Option<Timestamp>,
@@ -236,9 +245,10 @@ fn unescaped_text(text: &str) -> Cow<'_, str> {
 }
 
 impl StoredRefusal {
-    /// Drops the fix if `destination` contains a backtick. In a fix, backticks enclose a command for the operator to run. A fix that
-    /// version 0.1 stored quotes the destination unescaped, so part of that name could be shown as such a command.
-    /// The next delivery attempt supplies a new fix.
+    /// Drops the fix if `destination` contains a backtick. In a fix, backticks enclose a command
+    /// for the operator to run. A fix that version 0.1 stored quotes the destination unescaped,
+    /// so part of that name could be shown as such a command. The next delivery attempt
+    /// supplies a new fix.
     pub(super) fn without_ambiguous_fix(self, destination: &str) -> Self {
         if destination.contains('`') { Self { fix: None, ..self } } else { self }
     }
@@ -279,7 +289,8 @@ impl StoredRefusal {
     pub(super) fn to_refusal(&self) -> Option<Refusal> {
         let Self { code, reason, fix, class, attempts, .. } = self;
         let class = class.as_deref()?;
-        // Only a dead letter that still waits for its destination has JSON after the class. For any other, `null` parses as `None`.
+        // Only a dead letter that still waits for its destination has JSON after the class. For any
+        // other, `null` parses as `None`.
         let (class, dead_letter_json) = class.split_once(' ').unwrap_or((class, "null"));
         let mut failure = Failure::new(parse_class(class), reason.as_ref()?);
         if let Some(code) = code {
@@ -302,7 +313,8 @@ impl StoredRefusal {
     }
 }
 
-/// Parses a stored class. An unknown name counts as fixable, which brings the failure to an operator's attention.
+/// Parses a stored class. An unknown name counts as fixable, which brings the failure to an
+/// operator's attention.
 fn parse_class(name: &str) -> FailureClass {
     FailureClass::from_name(name).unwrap_or(FailureClass::Fixable)
 }

@@ -1,8 +1,9 @@
 //! Escapes arbitrary bytes for the text columns of `pgoutbox.parked`, and restores them.
 //!
-//! A logical message, or a value in a `SQL_ASCII` database, may contain any bytes. A text column accepts neither NUL nor a
-//! character that the database's encoding lacks. Such a byte is stored as a backslash and three octal digits, and a backslash
-//! is doubled. That is the format which PostgreSQL's `decode(…, 'escape')` reads.
+//! A logical message, or a value in a `SQL_ASCII` database, may contain any bytes. A text column
+//! accepts neither NUL nor a character that the database's encoding lacks. Such a byte is stored as
+//! a backslash and three octal digits, and a backslash is doubled. That is the format which
+//! PostgreSQL's `decode(…, 'escape')` reads.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -17,7 +18,8 @@ pub(super) enum TextEncoding {
 
 impl TextEncoding {
     pub(super) fn from_server_encoding(server_encoding: &str) -> Self {
-        // `SQL_ASCII` stores any bytes, but the server still checks that the client sends valid UTF-8.
+        // `SQL_ASCII` stores any bytes, but the server still checks that the client sends valid
+        // UTF-8.
         match server_encoding {
             "UTF8" | "SQL_ASCII" => Self::Unicode,
             _ => Self::Ascii,
@@ -53,7 +55,8 @@ impl TextEncoding {
         Cow::Owned(escaped)
     }
 
-    /// Replaces each character that the database cannot store with `?`. This loses information, so it is only for messages.
+    /// Replaces each character that the database cannot store with `?`. This loses information, so
+    /// it is only for messages.
     pub(super) fn replace_unsupported(self, text: &str) -> String {
         let is_supported = |c: char| c != '\0' && (self == Self::Unicode || c.is_ascii());
         text.chars().map(|c| if is_supported(c) { c } else { '?' }).collect()

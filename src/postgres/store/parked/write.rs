@@ -17,15 +17,18 @@ use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 /// The result of [`park`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ParkedWrite {
-    /// The end of the WAL after the write's commit. The events may be confirmed once this position is durable.
+    /// The end of the WAL after the write's commit. The events may be confirmed once this position
+    /// is durable.
     pub barrier: Lsn,
-    /// The events that could not be stored, and so remain unsettled. Either a value is too large to store and its outbox row
-    /// is gone, or an event that was parked under an earlier configuration occupies the place.
+    /// The events that could not be stored, and so remain unsettled. Either a value is too large
+    /// to store and its outbox row is gone, or an event that was parked under an earlier
+    /// configuration occupies the place.
     pub missing: Vec<Place>,
 }
 
-/// Stores `events`. One that is already stored keeps its row, which is updated with the newer refusal. A `parked` event can
-/// become `dead` or `skipped` here, but never the reverse. A `halted` one takes whatever state and queue it is given.
+/// Stores `events`. One that is already stored keeps its row, which is updated with the newer
+/// refusal. A `parked` event can become `dead` or `skipped` here, but never the reverse. A `halted`
+/// one takes whatever state and queue it is given.
 pub async fn park(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -34,8 +37,9 @@ pub async fn park(
     let mut stored = Vec::with_capacity(events.len());
     for event in events {
         let row = StoredEvent::new(event, holder.encoding);
-        // An oversized value is not stored, so a retry must read it from the outbox row. That concerns only `parked`
-        // events, because the relay does not load the others to retry them.
+        // An oversized value is not stored, so a retry must read it from the outbox row. That
+        // concerns only `parked` events, because the relay does not load the others to
+        // retry them.
         let needs_outbox_row = event.state == ParkedState::Parked && row.has_omitted_values();
         if !needs_outbox_row || outbox_row::exists(session, &event.event, &event.id).await? {
             stored.push(row);
@@ -56,16 +60,17 @@ pub async fn park(
     })
 }
 
-/// Returns the upsert for [`park`]. `$3` has the rows as one JSON array, because they differ in their number of values,
-/// which a two-dimensional PostgreSQL array does not allow.
+/// Returns the upsert for [`park`]. `$3` has the rows as one JSON array, because they differ in
+/// their number of values, which a two-dimensional PostgreSQL array does not allow.
 ///
-/// After a configuration change, two events can have the same place. The relay identifies waiting events by their places,
-/// so the second is not inserted while the first still waits.
+/// After a configuration change, two events can have the same place. The relay identifies waiting
+/// events by their places, so the second is not inserted while the first still waits.
 fn upsert_sql() -> String {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
     let column_definitions = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
-    // On a conflict, the stored refusal stays unless the new row has one, and only a halted event moves to another queue.
+    // On a conflict, the stored refusal stays unless the new row has one, and only a halted event
+    // moves to another queue.
     let refusal_assignments = REFUSAL_COLUMNS.map(|name| {
         format!(
             "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
@@ -74,7 +79,8 @@ fn upsert_sql() -> String {
     let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
-    // `given` is the SQL alias of the new row. It has all the columns that are hashed, so it serves as both relations.
+    // `given` is the SQL alias of the new row. It has all the columns that are hashed, so it serves
+    // as both relations.
     let hash = queue_hash_sql("given", "given");
     // This subquery finds the stored rows of the slot `$1` at the new row's place.
     let rows_at_place = rows_at_place_sql("$1", "given");
@@ -98,8 +104,9 @@ fn upsert_sql() -> String {
     )
 }
 
-/// Returns the SQL expression for `unit_hash`. `route` names the relation that has the sink, key and place, and `table` the
-/// one that has the table's name. An event without a key hashes its place, and so has a queue of its own.
+/// Returns the SQL expression for `unit_hash`. `route` names the relation that has the sink, key
+/// and place, and `table` the one that has the table's name. An event without a key hashes its
+/// place, and so has a queue of its own.
 pub(super) fn queue_hash_sql(route: &str, table: &str) -> String {
     format!(
         "hashtextextended(
@@ -109,9 +116,11 @@ pub(super) fn queue_hash_sql(route: &str, table: &str) -> String {
     )
 }
 
-/// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs) and `$4` (ordinals).
+/// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs)
+/// and `$4` (ordinals).
 fn is_at_places_sql() -> String {
-    // This subquery finds the stored rows of the slot `$1` at the LSN and ordinal of the relation `place`.
+    // This subquery finds the stored rows of the slot `$1` at the LSN and ordinal of the relation
+    // `place`.
     let rows_at_place = rows_at_place_sql("$1", "place");
     format!(
         "kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
@@ -146,17 +155,20 @@ pub async fn record_rejection(
     update_refusal(session, holder, place, refusal, keep_state).await
 }
 
-/// Turns a permanently rejected event into a dead letter. It stays stored, and its key continues without it.
+/// Turns a permanently rejected event into a dead letter. It stays stored, and its key continues
+/// without it.
 ///
-/// If it has yet to reach a dead-letter destination, it stays `parked` for that destination, in a queue of its own.
+/// If it has yet to reach a dead-letter destination, it stays `parked` for that destination, in a
+/// queue of its own.
 pub async fn make_dead_letter(
     session: &SqlSession,
     holder: &EpochHolder,
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    // `letter` is set if there is a dead-letter destination to reach. Removing the key gives the event a queue of its own, whose
-    // `unit_hash` is computed from `alone`: the stored row as it will be without its key.
+    // `letter` is set if there is a dead-letter destination to reach. Removing the key gives the
+    // event a queue of its own, whose `unit_hash` is computed from `alone`: the stored row as
+    // it will be without its key.
     let assignments = match &refusal.letter {
         None => "fate = 'dead'".to_owned(),
         Some(dead_letter) => format!(
@@ -169,7 +181,8 @@ pub async fn make_dead_letter(
     update_refusal(session, holder, place, refusal, &assignments).await
 }
 
-/// Stores `refusal` for the waiting event at `place`. `assignments` is a further part of the `SET` clause.
+/// Stores `refusal` for the waiting event at `place`. `assignments` is a further part of the `SET`
+/// clause.
 async fn update_refusal(
     session: &SqlSession,
     holder: &EpochHolder,

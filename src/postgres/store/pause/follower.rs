@@ -1,7 +1,8 @@
 //! Passes the stored pauses to a relay, and stores its acknowledgements.
 //!
-//! The backend reads the pauses during its startup checks, and again before each session sends anything. The monitor rereads them
-//! at every interval. Each lends its own connection, so their reads can overlap, and an older one must not undo a newer one.
+//! The backend reads the pauses during its startup checks, and again before each session sends
+//! anything. The monitor rereads them at every interval. Each lends its own connection, so their
+//! reads can overlap, and an older one must not undo a newer one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,8 @@ struct FollowerState {
     finished_reads: u64,
     /// The claim of this instance's latest session, which fences its acknowledgements.
     holder: Option<EpochHolder>,
-    /// The statement that stored the last acknowledgement. It is not repeated, so an idle relay writes nothing.
+    /// The statement that stored the last acknowledgement. It is not repeated, so an idle relay
+    /// writes nothing.
     last_acknowledgement_sql: String,
 }
 
@@ -58,7 +60,8 @@ impl PauseFollower {
         self.state.lock().holder = Some(holder);
     }
 
-    /// Rereads the pauses, and stores an acknowledgement if one is due. The next call retries whatever fails.
+    /// Rereads the pauses, and stores an acknowledgement if one is due. The next call retries
+    /// whatever fails.
     pub async fn synchronize(&self, session: &SqlSession) {
         // Until the backend has read the pauses, their table may not exist.
         if self.state.lock().finished_reads == 0 {
@@ -101,7 +104,8 @@ impl PauseFollower {
         Ok(())
     }
 
-    /// Returns the statement that stores a new acknowledgement, unless the session is fenced by then.
+    /// Returns the statement that stores a new acknowledgement, unless the session is fenced by
+    /// then.
     fn due_acknowledgement_sql(&self) -> Option<String> {
         let state = self.state.lock();
         let holder = state.holder.as_ref()?;

@@ -1,9 +1,11 @@
-//! Stores the results of the audit: its progress in `pgoutbox.audit`, and a bounded list in `pgoutbox.unaccounted`.
+//! Stores the results of the audit: its progress in `pgoutbox.audit`, and a bounded list in
+//! `pgoutbox.unaccounted`.
 //!
 //! An unaccounted row may never have been delivered.
 //! Retention keeps the listed rows.
 //!
-//! Each write begins with `LOCAL_COMMIT`, which keeps its commit from waiting for a synchronous standby.
+//! Each write begins with `LOCAL_COMMIT`, which keeps its commit from waiting for a synchronous
+//! standby.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,15 +20,16 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// The maximum length of a relay's list. Further unaccounted rows cannot be listed, and so cannot be protected one by one. Once
-/// the list is full, the relay's retention therefore stops, and the receipts of a table with such rows no longer expire.
+/// The maximum length of a relay's list. Further unaccounted rows cannot be listed, and so cannot
+/// be protected one by one. Once the list is full, the relay's retention therefore stops, and the
+/// receipts of a table with such rows no longer expire.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
 const READ_ERROR_CONTEXT: &str = "reading the audit results";
 const WRITE_ERROR_CONTEXT: &str = "writing the audit results";
 
-/// Selects the progress of the relay `$1`, the number of its unaccounted rows, and the oldest three as examples.
-/// The outer join yields one row even if no audit has run yet.
+/// Selects the progress of the relay `$1`, the number of its unaccounted rows, and the oldest three
+/// as examples. The outer join yields one row even if no audit has run yet.
 const STATUS_SQL: &str = "\
 SELECT accounted_until, expired_before, (SELECT count(*) FROM pgoutbox.unaccounted WHERE relay = $1) AS unaccounted_rows,
        ARRAY(SELECT json_build_array(table_name, left(id, 100)) FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY created_at, id LIMIT 3) AS examples
@@ -54,8 +57,9 @@ pub struct UnaccountedRow {
     pub table_oid: u32,
     pub table: String,
     pub id: String,
-    /// The *signature* of the table's ID column when the row was found, which is a description of the column rather than its name.
-    /// It changes with any migration after which IDs may be printed differently, so that `id` may no longer find the row.
+    /// The *signature* of the table's ID column when the row was found, which is a description of
+    /// the column rather than its name. It changes with any migration after which IDs may be
+    /// printed differently, so that `id` may no longer find the row.
     #[serde(skip)]
     pub id_column: String,
     pub created_at: Option<Timestamp>,
@@ -65,7 +69,8 @@ pub struct UnaccountedRow {
     pub key: ReceiptKey,
 }
 
-/// An [`UnaccountedRow`] as the query returns it, with `created_at` as text and `key` in hexadecimal.
+/// An [`UnaccountedRow`] as the query returns it, with `created_at` as text and `key` in
+/// hexadecimal.
 #[derive(Deserialize)]
 struct ListedRow {
     table_oid: u32,
@@ -86,21 +91,24 @@ pub struct AuditStore<'a> {
 }
 
 impl UnaccountedRow {
-    /// Whether this row was found in `table`, and the table's ID column has since been converted or replaced.
+    /// Whether this row was found in `table`, and the table's ID column has since been converted or
+    /// replaced.
     pub fn has_other_id_column(&self, table: &Table) -> bool {
         // `member_oids` are those of the table and of its partitions or children.
         (table.member_oids.contains(&self.table_oid) || self.table == table.name.to_string())
             && !table.has_id_signature(&self.id_column)
     }
 
-    /// Whether this row may belong to `table`, allowing for a rename or a restore since it was found.
+    /// Whether this row may belong to `table`, allowing for a rename or a restore since it was
+    /// found.
     pub fn may_be_in(&self, table: &Table, state: &State) -> bool {
         may_be_table(self.table_oid, &self.table, table, state)
     }
 }
 
 impl AuditStore<'_> {
-    /// Reads the summary that `pgoutbox status` shows. `state` can be that of any of the relay's shards.
+    /// Reads the summary that `pgoutbox status` shows. `state` can be that of any of the relay's
+    /// shards.
     pub async fn status(self, state: &State) -> Result<ReceiptStatus, Failure> {
         let status: ReceiptStatus = self
             .session
@@ -142,7 +150,8 @@ impl AuditStore<'_> {
     pub async fn list_unaccounted(self) -> Result<Vec<UnaccountedRow>, Failure> {
         let parse_row =
             |ListedRow { table_oid, table, id, id_column, created_at, found_at, key }| {
-                // A key is shorter than a `u128`, so it occupies the last bytes of the parsed number.
+                // A key is shorter than a `u128`, so it occupies the last bytes of the parsed
+                // number.
                 let padded = u128::from_str_radix(&key, 16).ok()?.to_be_bytes();
                 let key_bytes = padded.last_chunk::<{ ReceiptKey::BYTES }>()?;
                 // `unpack` iterates over concatenated keys, and these bytes hold exactly one.
@@ -168,8 +177,8 @@ impl AuditStore<'_> {
             .ok_or_else(|| Failure::definite(format!("{READ_ERROR_CONTEXT}: invalid key")))
     }
 
-    /// Adds rows while the list has room. A row created before `expired_before` is ignored, because its receipt may have
-    /// expired while the audit ran.
+    /// Adds rows while the list has room. A row created before `expired_before` is ignored, because
+    /// its receipt may have expired while the audit ran.
     pub async fn add_unaccounted(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());

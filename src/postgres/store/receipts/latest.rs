@@ -1,4 +1,5 @@
-//! Finds the latest receipt of each of a few events, in one backward scan that ends once every event has one.
+//! Finds the latest receipt of each of a few events, in one backward scan that ends once every
+//! event has one.
 
 use std::time::Duration;
 
@@ -19,8 +20,9 @@ pub struct WantedReceipt {
     pub key: ReceiptKey,
     /// The creation time of the event's row, if it is known.
     pub created: Option<Timestamp>,
-    /// A transaction ID that rules out the receipts of an earlier row with the same event ID: a receipt counts only if a later
-    /// transaction wrote it. This test is skipped if the creation times are known to match, or if this is `None`.
+    /// A transaction ID that rules out the receipts of an earlier row with the same event ID: a
+    /// receipt counts only if a later transaction wrote it. This test is skipped if the
+    /// creation times are known to match, or if this is `None`.
     pub not_before: Option<u32>,
 }
 
@@ -32,7 +34,8 @@ struct StoredBatch {
 }
 
 impl WantedReceipt {
-    /// Whether a receipt or parked event with this key, written by the transaction `xmin`, is that of the wanted event.
+    /// Whether a receipt or parked event with this key, written by the transaction `xmin`, is that
+    /// of the wanted event.
     pub fn matches(&self, key: ReceiptKey, xmin: u32) -> bool {
         let is_exact = self.created.is_some() && key == self.key;
         // Transaction IDs wrap around, so they are compared modulo 2^32.
@@ -41,7 +44,8 @@ impl WantedReceipt {
         is_exact || (key.matches(self.key) && self.not_before.is_none_or(is_written_after))
     }
 
-    /// Returns an SQL condition for the batches that may have this receipt. It tests the times first, to avoid reading `keys`.
+    /// Returns an SQL condition for the batches that may have this receipt. It tests the times
+    /// first, to avoid reading `keys`.
     fn candidate_batches_sql(&self) -> String {
         format!(
             // The server searches the bytes of `keys` for the 64-bit digest of the event's ID.
@@ -52,7 +56,8 @@ impl WantedReceipt {
     }
 }
 
-/// Returns the latest receipt among `sources` for each of `wanted`, in the same order, or `None` where there is none.
+/// Returns the latest receipt among `sources` for each of `wanted`, in the same order, or `None`
+/// where there is none.
 pub async fn latest_receipts(
     session: &SqlSession,
     sources: &[ReceiptSource],
@@ -63,7 +68,8 @@ pub async fn latest_receipts(
         // The position of the last batch that was read. The rest of the source precedes it.
         let mut cursor: Option<ScanPosition> = None;
         loop {
-            // An event is unresolved while the rest of this source could have a later receipt than the one found so far.
+            // An event is unresolved while the rest of this source could have a later receipt than
+            // the one found so far.
             let is_unresolved = |found_at: Option<ScanPosition>| match (found_at, cursor) {
                 (Some(found_at), Some(cursor)) => found_at < cursor,
                 _ => true,
@@ -77,8 +83,9 @@ pub async fn latest_receipts(
                 .filter(|(_, found_at)| is_unresolved(*found_at))
                 .unzip();
 
-            // The source is finished once no event is unresolved. Otherwise, only a batch after the receipts found so far can improve
-            // on them, so the scan need not go back beyond the oldest of those. If some event has no receipt yet, `oldest_found` is
+            // The source is finished once no event is unresolved. Otherwise, only a batch after the
+            // receipts found so far can improve on them, so the scan need not go back
+            // beyond the oldest of those. If some event has no receipt yet, `oldest_found` is
             // `None`, because that sorts first, and the scan has no lower bound.
             let Some(oldest_found) = found_positions.into_iter().min() else { break };
             let written_from = oldest_found.map(|(time, _)| time);
@@ -103,8 +110,8 @@ pub async fn latest_receipts(
     Ok(latest.into_iter().map(|found| found.map(|(_, receipt)| receipt)).collect())
 }
 
-/// Reads the newest batch of `source` that may have one of the `wanted` receipts. If the bounds are given, it was written
-/// at or after `written_from`, and precedes the position `before`.
+/// Reads the newest batch of `source` that may have one of the `wanted` receipts. If the bounds are
+/// given, it was written at or after `written_from`, and precedes the position `before`.
 async fn next_candidate(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -112,17 +119,19 @@ async fn next_candidate(
     written_from: Option<Timestamp>,
     before: Option<ScanPosition>,
 ) -> Result<Option<StoredBatch>, Failure> {
-    // `created` is the range from the oldest to the newest wanted creation time. It is `None` if any of the times is unknown, because
-    // `None` sorts first.
+    // `created` is the range from the oldest to the newest wanted creation time. It is `None` if
+    // any of the times is unknown, because `None` sorts first.
     let mut times: Vec<_> = wanted.iter().map(|it| it.created).collect();
     times.sort_unstable();
     let created = times.first().copied().flatten().zip(times.last().copied().flatten());
 
-    // This condition tests whether any wanted creation time lies between a batch's `oldest_created` and `newest_created`.
+    // This condition tests whether any wanted creation time lies between a batch's `oldest_created`
+    // and `newest_created`.
     //
-    // `width_bucket(x, times)` counts the times that are <= x, with a binary search. If all times are first shifted by 1 µs, it counts
-    // those that are < x. Some time is within the batch's range if more are <= `newest_created` than are < `oldest_created`.
-    // This rules out most batches cheaply, however many events are wanted.
+    // `width_bucket(x, times)` counts the times that are <= x, with a binary search. If all times
+    // are first shifted by 1 µs, it counts those that are < x. Some time is within the batch's
+    // range if more are <= `newest_created` than are < `oldest_created`. This rules out most
+    // batches cheaply, however many events are wanted.
     let spans_a_time = if created.is_some() {
         let count_times_up_to = |column: &str, shift_micros: i64| {
             let bounds: Vec<_> = times
@@ -141,13 +150,15 @@ async fn next_candidate(
         "true".to_owned()
     };
 
-    // The filter's upper bound is exclusive, but earlier batches can have the same time as `before`.
+    // The filter's upper bound is exclusive, but earlier batches can have the same time as
+    // `before`.
     let written_until = before.map(|(time, _)| time.plus_micros(1));
     let is_earlier = before.map_or("true".to_owned(), |(time, number)| {
         format!("(written_at, number) < ({}, {number})", time_literal(Some(time)))
     });
 
-    // Make the planner read the batches in index order. A plan that sorts them could not stop at the first match.
+    // Make the planner read the batches in index order. A plan that sorts them could not stop at
+    // the first match.
     let limits = Limits::INHERITED
         .with(QuerySetting::NoSort)
         .with(QuerySetting::NoParallelWorkers)
@@ -167,7 +178,8 @@ async fn next_candidate(
     rows.first().map(|row| parse_batch(row).ok_or_else(invalid)).transpose()
 }
 
-/// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details` and `keys`, in that order.
+/// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details` and
+/// `keys`, in that order.
 fn parse_batch(row: &SimpleQueryRow) -> Option<StoredBatch> {
     let number = |column: usize| row.get(column)?.parse::<i64>().ok();
     let bytes = |column: usize| BASE64_STANDARD.decode(row.get(column)?.replace('\n', "")).ok();

@@ -1,7 +1,8 @@
 //! Scans `pgoutbox.receipts`, and decides which receipts can belong to an outbox table.
 //!
 //! Batches are indexed
-//! by table and by the time of their write, which usually follows the creation of their outbox rows closely.
+//! by table and by the time of their write, which usually follows the creation of their outbox rows
+//! closely.
 
 use serde::Deserialize;
 use tokio_postgres::Row;
@@ -20,7 +21,8 @@ pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.receipts`";
 /// How many batches one query reads. Each can have tens of KiB of keys.
 const BATCHES_PER_PAGE: usize = 64;
 
-/// Selects the distinct sources of the relay `$1`. The recursion is a loose index scan, with one lookup per source.
+/// Selects the distinct sources of the relay `$1`. The recursion is a loose index scan, with one
+/// lookup per source.
 const SOURCES_SQL: &str = "\
 WITH RECURSIVE source AS (
     (SELECT table_oid, table_name FROM pgoutbox.receipts WHERE relay = $1 ORDER BY 1, 2 LIMIT 1)
@@ -30,7 +32,8 @@ WITH RECURSIVE source AS (
         WHERE relay = $1 AND (table_oid, table_name) > (source.table_oid, source.table_name) ORDER BY 1, 2 LIMIT 1) AS next)
 SELECT $1::text AS relay, table_oid AS oid, table_name AS name FROM source";
 
-/// The OID and name that an outbox table had when receipts were written for it. A rename or restore starts a new source.
+/// The OID and name that an outbox table had when receipts were written for it. A rename or restore
+/// starts a new source.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ReceiptSource {
     relay: String,
@@ -39,7 +42,8 @@ pub struct ReceiptSource {
     pub name: String,
 }
 
-/// An inclusive lower and an exclusive upper bound on the time at which a batch was written. `None` is unbounded.
+/// An inclusive lower and an exclusive upper bound on the time at which a batch was written. `None`
+/// is unbounded.
 pub type WrittenRange = (Option<Timestamp>, Option<Timestamp>);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,7 +66,8 @@ impl ReceiptSource {
         Self { relay: relay.to_owned(), oid: table.oid, name: table.name.to_string() }
     }
 
-    /// Returns those of `all` that can have receipts of `table`. Those with its OID come first, and then those with its name.
+    /// Returns those of `all` that can have receipts of `table`. Those with its OID come first, and
+    /// then those with its name.
     pub fn of_table(all: &[Self], table: &Table, state: &State) -> Vec<Self> {
         let mut sources = all.to_vec();
         sources.retain(|it| may_be_table(it.oid, &it.name, table, state));
@@ -70,7 +75,8 @@ impl ReceiptSource {
         sources
     }
 
-    /// Reads the position and packed keys of the next batches after `after`, oldest first. The result is empty at the end.
+    /// Reads the position and packed keys of the next batches after `after`, oldest first. The
+    /// result is empty at the end.
     pub async fn read_keys(
         &self,
         session: &SqlSession,
@@ -125,7 +131,8 @@ impl ReceiptSource {
         session.query(ERROR_CONTEXT, &sql, &[]).await
     }
 
-    /// Whether this source has a batch that can be deleted once the rows created before `before` no longer need their receipts.
+    /// Whether this source has a batch that can be deleted once the rows created before `before` no
+    /// longer need their receipts.
     pub async fn has_expired(
         &self,
         session: &SqlSession,
@@ -138,10 +145,11 @@ impl ReceiptSource {
         Ok(session.query_opt(ERROR_CONTEXT, &sql, &[]).await?.is_some())
     }
 
-    /// Returns an SQL condition for the batches that were written before `before`, and whose rows were all created before it.
+    /// Returns an SQL condition for the batches that were written before `before`, and whose rows
+    /// were all created before it.
     ///
-    /// If the application's clock is ahead, a row's creation time can be later than the write of its receipt. Unknown creation times
-    /// are therefore assumed to be an hour after the write.
+    /// If the application's clock is ahead, a row's creation time can be later than the write of
+    /// its receipt. Unknown creation times are therefore assumed to be an hour after the write.
     pub(super) fn expired_sql(&self, before: Timestamp) -> String {
         format!(
             "{} AND coalesce(newest_created, written_at + interval '1 hour') < {}",
@@ -150,7 +158,8 @@ impl ReceiptSource {
         )
     }
 
-    /// Returns an SQL condition for this source's batches that pass the filter. Unknown creation times always pass.
+    /// Returns an SQL condition for this source's batches that pass the filter. Unknown creation
+    /// times always pass.
     pub(super) fn condition(
         &self,
         ReceiptFilter { written: (from, until), created }: ReceiptFilter,
@@ -175,27 +184,32 @@ impl ReceiptSource {
 
 /// Whether a table that had this OID and name can be `table` or one of its partitions.
 ///
-/// A rename changes the name, and a restore the OID. After both, neither matches, so an unknown table is accepted too. Only the
-/// relay's other tables, present or past, are ruled out. Their receipts must not count for `table`, because different tables can
-/// have the same serial IDs.
+/// A rename changes the name, and a restore the OID. After both, neither matches, so an unknown
+/// table is accepted too. Only the relay's other tables, present or past, are ruled out. Their
+/// receipts must not count for `table`, because different tables can have the same serial IDs.
 pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool {
-    // The registry is the state's list of tables. `member_oids` are those of `table` and its partitions or children.
+    // The registry is the state's list of tables. `member_oids` are those of `table` and its
+    // partitions or children.
     let is_other_table = || {
         state.registry.tables.iter().any(|(other, entry)| {
             !table.member_oids.contains(other) && (*other == oid || entry.name.to_string() == name)
         })
     };
     let has_own_oid = table.member_oids.contains(&oid);
-    // A table without an entry of its own is a partition or child that is read through its parent. Its receipts are stored under
-    // another of the relay's tables, so those cannot be ruled out.
+    // A table without an entry of its own is a partition or child that is read through its parent.
+    // Its receipts are stored under another of the relay's tables, so those cannot be ruled
+    // out.
     let is_read_through_parent = || state.entry(table.oid).is_none();
-    // If `table` is a detached partition, the receipts of its earlier rows are stored under its former parent, and must be accepted.
+    // If `table` is a detached partition, the receipts of its earlier rows are stored under its
+    // former parent, and must be accepted.
     //
-    // Callers also ask whether a parked event belongs to `table`, and then pass OID 0. A parked event of the former parent is not
-    // accepted. Such an event stores no oversized values, but reads them from its row through the parent, which no longer has that
-    // row. So the event cannot stand in for the row, and retention must keep the row.
+    // Callers also ask whether a parked event belongs to `table`, and then pass OID 0. A parked
+    // event of the former parent is not accepted. Such an event stores no oversized values, but
+    // reads them from its row through the parent, which no longer has that row. So the event
+    // cannot stand in for the row, and retention must keep the row.
     let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
-    // A matching name is not enough if the OID is that of a retired table, whose name `table` has merely reused.
+    // A matching name is not enough if the OID is that of a retired table, whose name `table` has
+    // merely reused.
     let has_own_name =
         || name == table.name.to_string() && !state.registry.retired.contains_key(&oid);
     let is_ruled_out = || is_retired_or_message(oid, name, state) || is_other_table();

@@ -1,5 +1,5 @@
-//! Builds the SQL that creates and empties the receipt tables, for `init` and `drop`, and tests whether a database role can
-//! use them.
+//! Builds the SQL that creates and empties the receipt tables, for `init` and `drop`, and tests
+//! whether a database role can use them.
 
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
 const CREATE_TABLES: &str = include_str!("../../../../migrations/0011_receipts.sql");
 
-/// Turns off compression for the columns `keys` and `details`, which pack many receipts into one row. Receipts identify their events by
-/// hashes, which cannot be compressed.
+/// Turns off compression for the columns `keys` and `details`, which pack many receipts into one
+/// row. Receipts identify their events by hashes, which cannot be compressed.
 const DISABLE_COMPRESSION: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
-/// Lets the role of every relay read the tables, because each relay's retention must see the receipts of the others.
-/// Such a role is recognized by its `UPDATE` privilege on `pgoutbox.relay`. Grantee 0 is `PUBLIC`.
+/// Lets the role of every relay read the tables, because each relay's retention must see the
+/// receipts of the others. Such a role is recognized by its `UPDATE` privilege on `pgoutbox.relay`.
+/// Grantee 0 is `PUBLIC`.
 const GRANT_READ_TO_RELAYS: &str = "\
 DO $share$
 DECLARE reader text;
@@ -30,7 +31,8 @@ BEGIN
     END LOOP;
 END $share$;\n";
 
-/// Selects how many of the tables `$2` exist, whether the role `$1` may read them all, and whether it may also write them.
+/// Selects how many of the tables `$2` exist, whether the role `$1` may read them all, and whether
+/// it may also write them.
 const ACCESS_SQL: &str = "\
 SELECT count(DISTINCT class.oid), bool_and(is_granted) FILTER (WHERE privilege = 'SELECT') IS TRUE, bool_and(is_granted) IS TRUE
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege,
@@ -88,8 +90,9 @@ pub fn is_wanted(source: &PostgresConfig) -> bool {
     source.receipts != ReceiptMode::Off && source.slot.is_some()
 }
 
-/// Returns a publication that makes it unsafe to create the receipt tables, because it would include them automatically.
-/// If it has a subscriber, replication to that subscriber would stop at the first receipt, since the tables do not exist there.
+/// Returns a publication that makes it unsafe to create the receipt tables, because it would
+/// include them automatically. If it has a subscriber, replication to that subscriber would stop at
+/// the first receipt, since the tables do not exist there.
 pub async fn obstructing_publication(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -108,10 +111,12 @@ pub fn grant_sql(role: &str) -> String {
     format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
 }
 
-/// Checks that retention may run although the connected role cannot read the receipt tables, which is so only if they protect no row.
+/// Checks that retention may run although the connected role cannot read the receipt tables, which
+/// is so only if they protect no row.
 ///
-/// It fails if the caller has found that outbox rows need receipts (`rows_need_receipts`), or if `pgoutbox.unaccounted` may list
-/// rows. The role cannot query that table, so its size on disk is tested instead.
+/// It fails if the caller has found that outbox rows need receipts (`rows_need_receipts`), or if
+/// `pgoutbox.unaccounted` may list rows. The role cannot query that table, so its size on disk is
+/// tested instead.
 pub async fn require_unused(session: &SqlSession, rows_need_receipts: bool) -> Result<(), Failure> {
     let sql = "SELECT pg_relation_size('pgoutbox.unaccounted') > 0, current_user::text";
     let row = session.query_one("checking for unaccounted rows", sql, &[]).await?;
@@ -149,10 +154,12 @@ pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure
     Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
 }
 
-/// The timeouts that [`removal_sql`] sets for the rest of its transaction: a long one per statement, and otherwise those of the session.
+/// The timeouts that [`removal_sql`] sets for the rest of its transaction: a long one per
+/// statement, and otherwise those of the session.
 pub const REMOVAL_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(60 * 60));
 
-/// Whether `sql` came from [`removal_sql`], which is recognized by the `SET LOCAL` of its long timeout at the start.
+/// Whether `sql` came from [`removal_sql`], which is recognized by the `SET LOCAL` of its long
+/// timeout at the start.
 pub fn is_removal(sql: &str) -> bool {
     sql.starts_with(&REMOVAL_LIMITS.local_sql())
 }
@@ -164,7 +171,8 @@ pub fn removal_sql(relay: &str) -> String {
     format!("{}{}", REMOVAL_LIMITS.local_sql(), statements.join("; "))
 }
 
-/// Returns the query for [`obstructing_publication`]. It selects nothing if an explicit `receipts: on` accepts the risk.
+/// Returns the query for [`obstructing_publication`]. It selects nothing if an explicit `receipts:
+/// on` accepts the risk.
 fn obstruction_sql(source: &PostgresConfig) -> String {
     if source.receipts == ReceiptMode::On {
         return "SELECT '' WHERE false".to_owned();
@@ -172,8 +180,9 @@ fn obstruction_sql(source: &PostgresConfig) -> String {
     subscribed_publication_sql(source)
 }
 
-/// Returns a query for a publication that would include new tables in the schema `pgoutbox`. The relay's own publication
-/// counts only if the database has another logical slot, which could be a subscriber's.
+/// Returns a query for a publication that would include new tables in the schema `pgoutbox`. The
+/// relay's own publication counts only if the database has another logical slot, which could be a
+/// subscriber's.
 pub fn subscribed_publication_sql(source: &PostgresConfig) -> String {
     format!(
         "SELECT pubname::text FROM pg_publication

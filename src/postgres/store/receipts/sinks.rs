@@ -1,7 +1,8 @@
 //! Finds out from its receipts which sinks a relay has delivered to lately.
 //!
-//! Earlier releases did not record their sinks in the stored state. Before a trial takes over a relay's position, it needs to know that
-//! relay's sinks. Otherwise it could merely print, and then confirm, events that were meant for a broker.
+//! Earlier releases did not record their sinks in the stored state. Before a trial takes over a
+//! relay's position, it needs to know that relay's sinks. Otherwise it could merely print, and then
+//! confirm, events that were meant for a broker.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,9 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::relay::receipt::Disposition;
 
-/// How many of a table's newest receipt batches are read. The newest alone is not enough: a trial of an earlier release may have taken the
-/// relay over by accident, and its receipts would hide those of the real sinks.
+/// How many of a table's newest receipt batches are read. The newest alone is not enough: a trial
+/// of an earlier release may have taken the relay over by accident, and its receipts would hide
+/// those of the real sinks.
 const BATCHES_PER_TABLE: usize = 1000;
 
 /// Returns the sink names in the newest receipts of each table of `relay`.
@@ -22,7 +24,8 @@ pub async fn latest_sink_names(
     let mut names = BTreeSet::new();
     // A receipt source is the OID and name of a table, under which its receipts are stored.
     for table in ReceiptSource::all(session, relay).await? {
-        // With the default filter, `condition` selects all receipts of this relay and table. `number` is a batch's serial number.
+        // With the default filter, `condition` selects all receipts of this relay and table.
+        // `number` is a batch's serial number.
         let sql = format!(
             "SELECT DISTINCT outcomes FROM (
                  SELECT outcomes FROM pgoutbox.receipts WHERE {}
@@ -30,7 +33,8 @@ pub async fn latest_sink_names(
             table.condition(ReceiptFilter::default())
         );
         for row in session.query(ERROR_CONTEXT, &sql, &[]).await? {
-            // Each stored row is a batch of receipts, and `outcomes` lists the distinct results of its events, with their sinks.
+            // Each stored row is a batch of receipts, and `outcomes` lists the distinct results of
+            // its events, with their sinks.
             let outcomes: Vec<Disposition> = serde_json::from_slice(row.get(0))
                 .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             names.extend(outcomes.into_iter().filter_map(|outcome| outcome.sink));

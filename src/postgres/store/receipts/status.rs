@@ -1,4 +1,5 @@
-//! Summarizes a relay's receipts and their audit for `status`, `check` and the metrics, and words the messages about them.
+//! Summarizes a relay's receipts and their audit for `status`, `check` and the metrics, and words
+//! the messages about them.
 //!
 //! In messages, `AUDIT` and `CHECK` display as the commands `pgoutbox audit` and `pgoutbox check`.
 
@@ -19,50 +20,60 @@ const WRITE_FAILURE_REPORT_SECONDS: f64 = 300.0;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ReceiptStatus {
-    /// The receipt horizon: rows created before this time need no receipt. It is `None` while no row needs one.
+    /// The receipt horizon: rows created before this time need no receipt. It is `None` while no
+    /// row needs one.
     pub horizon: Option<Timestamp>,
     /// The audit has compared the rows committed before this time.
     pub accounted_until: Option<Timestamp>,
-    /// The receipts of rows created before this time may have expired. It is `None` until the first ones do.
+    /// The receipts of rows created before this time may have expired. It is `None` until the
+    /// first ones do.
     pub expired_before: Option<Timestamp>,
     /// The number of processed rows for which the audit has found no receipt.
     pub unaccounted_rows: u64,
     /// The table and ID of the oldest few unaccounted rows.
     pub examples: Vec<(String, String)>,
-    /// The periods in which receipts were lost, oldest first. Their rows are exempt from the audit.
+    /// The periods in which receipts were lost, oldest first. Their rows are exempt from the
+    /// audit.
     pub exemptions: Vec<ReceiptLoss>,
     /// How far the audit is behind the processed rows.
     pub audit_lag_seconds: u64,
 }
 
 impl ReceiptStatus {
-    /// Fills in the fields that derive from the relay's state, which is readable even if the receipt tables are not.
+    /// Fills in the fields that derive from the relay's state, which is readable even if the
+    /// receipt tables are not.
     #[must_use]
     pub fn with_state(self, state: &State) -> Self {
-        // `period` is the time span in which the relay has stored receipts. Below, `max` prefers any known time to `None`.
+        // `period` is the time span in which the relay has stored receipts. Below, `max` prefers
+        // any known time to `None`.
         let period = state.registry.receipts;
         let expired_before = self.expired_before.max(period.and_then(|it| it.expired_before));
-        // The registry has an entry for each of the relay's tables, with that table's own receipt horizon.
+        // The registry has an entry for each of the relay's tables, with that table's own receipt
+        // horizon.
         let tables = state.registry.tables.values().filter_map(|entry| entry.horizon.as_ref());
         let table_horizons: Vec<_> = tables.map(|table| table.horizon.time).collect();
-        // Report the time from which the rows of all tables need receipts: the latest of the period's start, the tables' horizons,
-        // and the time up to which receipts have expired.
+        // Report the time from which the rows of all tables need receipts: the latest of the
+        // period's start, the tables' horizons, and the time up to which receipts have
+        // expired.
         let latest_horizon = period.map(|period| {
             let other_bounds = table_horizons.iter().copied().chain(expired_before);
             other_bounds.fold(period.horizon.time, Ord::max)
         });
 
-        // Each table has its own exemption for a loss, so those with the same start and cause are merged.
+        // Each table has its own exemption for a loss, so those with the same start and cause are
+        // merged.
         let mut losses = BTreeMap::new();
         for loss in state.exemptions().map(|it| it.loss) {
             let known: &mut ReceiptLoss = losses.entry((loss.since, loss.cause)).or_insert(loss);
             known.until = known.until.max(loss.until);
         }
 
-        // Rows before the earliest receipt horizon need no audit, so they do not count as lag, even if no audit has run yet.
+        // Rows before the earliest receipt horizon need no audit, so they do not count as lag, even
+        // if no audit has run yet.
         let audited_until = self.accounted_until.max(table_horizons.iter().copied().min());
         let lag_micros = match state.processed_until().zip(audited_until) {
-            // `accounted_until` does not advance while there are unaccounted rows. They have their own alert, so no lag is reported then.
+            // `accounted_until` does not advance while there are unaccounted rows. They have their
+            // own alert, so no lag is reported then.
             Some((processed, audited)) if self.unaccounted_rows == 0 => {
                 processed.as_micros() - audited.as_micros()
             }

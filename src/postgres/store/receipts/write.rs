@@ -1,6 +1,7 @@
 //! Inserts batches of receipts into `pgoutbox.receipts`, one per row, and deletes expired ones.
 //!
-//! Unlike the relay's other writes, these do not check that the session still owns the relay, because a receipt is true either way.
+//! Unlike the relay's other writes, these do not check that the session still owns the relay,
+//! because a receipt is true either way.
 //!
 //! A `ReceiptSource` is the OID and name that a table had when its receipts were written.
 
@@ -20,8 +21,9 @@ use crate::relay::receipt::ReceiptBatch;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.receipts`";
 
-/// A prefix that keeps a write's commit from waiting for a standby, which may be down. The prefix and the write are sent as one
-/// simple query, and so form one implicit transaction. Unlike one with `BEGIN`, it cannot stay open if the relay's process hangs.
+/// A prefix that keeps a write's commit from waiting for a standby, which may be down. The prefix
+/// and the write are sent as one simple query, and so form one implicit transaction. Unlike one
+/// with `BEGIN`, it cannot stay open if the relay's process hangs.
 pub(super) const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local;";
 /// The timeouts of a write to the receipts or the audit results.
 pub(super) const WRITE_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_secs(2));
@@ -30,7 +32,8 @@ const MAX_BATCHES_PER_DELETE: u64 = 200;
 
 const CURRENT_HORIZON_SQL: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS xid, clock_timestamp() AS time";
 
-/// Stores `batches` under the configured slot name `relay`. Each gets its table's current OID, or 0 if no such table exists.
+/// Stores `batches` under the configured slot name `relay`. Each gets its table's current OID, or 0
+/// if no such table exists.
 pub async fn insert(
     session: &SqlSession,
     relay: &str,
@@ -40,7 +43,8 @@ pub async fn insert(
         return Ok(());
     }
     let rows = batches.iter().map(values_row_sql).collect::<Result<Vec<_>, _>>()?;
-    // The schema is looked up in a subquery. With a join, the planner may visit every tenant's table of that name.
+    // The schema is looked up in a subquery. With a join, the planner may visit every tenant's
+    // table of that name.
     let sql = format!(
         "{LOCAL_COMMIT}
          INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
@@ -55,8 +59,9 @@ pub async fn insert(
     session.execute(ERROR_CONTEXT, WRITE_LIMITS, &sql).await
 }
 
-/// Deletes the oldest batches of one table, as far as they were written before `before` and all their events were created before
-/// it. Returns whether it reached [`MAX_BATCHES_PER_DELETE`], so that more may remain.
+/// Deletes the oldest batches of one table, as far as they were written before `before` and all
+/// their events were created before it. Returns whether it reached [`MAX_BATCHES_PER_DELETE`], so
+/// that more may remain.
 pub async fn expire(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -83,10 +88,12 @@ pub async fn current_receipt_horizon(session: &SqlSession) -> Result<ReceiptHori
         .ok_or_else(|| Failure::transient(context))
 }
 
-/// Formats `time` as an SQL literal. The result is NULL for `None`, and for a time that PostgreSQL would not accept.
+/// Formats `time` as an SQL literal. The result is NULL for `None`, and for a time that PostgreSQL
+/// would not accept.
 pub(super) fn time_literal(time: Option<Timestamp>) -> String {
-    // A `Timestamp` normally prints as RFC 3339, which ends in `Z`, but beyond the year 9999 it prints as a plain number. The text
-    // comparison rejects the years before 0001, which PostgreSQL does not accept in this notation.
+    // A `Timestamp` normally prints as RFC 3339, which ends in `Z`, but beyond the year 9999 it
+    // prints as a plain number. The text comparison rejects the years before 0001, which
+    // PostgreSQL does not accept in this notation.
     let is_accepted = |text: &String| text.ends_with('Z') && text.as_str() >= "0001";
     let text = time.map(|time| time.to_string()).filter(is_accepted);
     text.map_or("NULL".to_owned(), |it| literal(&it))
@@ -95,7 +102,8 @@ pub(super) fn time_literal(time: Option<Timestamp>) -> String {
 /// Formats `batch` as one row of the `VALUES` list in [`insert`].
 fn values_row_sql(batch: &ReceiptBatch) -> Result<String, Failure> {
     let ReceiptBatch { schema, table, created, settled_from, dispositions, keys, details } = batch;
-    // The JSON is stored as `bytea`, because the database's encoding may lack some of its characters.
+    // The JSON is stored as `bytea`, because the database's encoding may lack some of its
+    // characters.
     let outcomes = serde_json::to_vec(dispositions)
         .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
     let names =

@@ -1,8 +1,9 @@
 //! Stores a session's receipts, for the store's worker.
 //!
-//! A failed write is retried for [`RETRY_PERIOD`], during which the relay does not confirm its events. After that, the relay
-//! must confirm anyway, because only that frees WAL. The writer then discards receipts, and tries one write every
-//! [`PROBE_INTERVAL`] until one succeeds. Such a period is a *loss*, and its rows become exempt from the audit.
+//! A failed write is retried for [`RETRY_PERIOD`], during which the relay does not confirm its
+//! events. After that, the relay must confirm anyway, because only that frees WAL. The writer then
+//! discards receipts, and tries one write every [`PROBE_INTERVAL`] until one succeeds. Such a
+//! period is a *loss*, and its rows become exempt from the audit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,15 +34,18 @@ const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// After receipts were discarded, this many of the following removals exempt their events from the audit. A *removal* is a store job
-/// that deletes a batch of delivered events from `pgoutbox.parked`.
+/// After receipts were discarded, this many of the following removals exempt their events from the
+/// audit. A *removal* is a store job that deletes a batch of delivered events from
+/// `pgoutbox.parked`.
 ///
-/// A delivered event's receipt is written before its removal. Another removal, without this event, may already be queued at that time.
-/// So an event whose receipt was discarded is deleted by either the first or the second removal that follows.
+/// A delivered event's receipt is written before its removal. Another removal, without this event,
+/// may already be queued at that time. So an event whose receipt was discarded is deleted by either
+/// the first or the second removal that follows.
 const AFFECTED_REMOVALS: u8 = 2;
 
-/// When writes began to fail, on the wall clock and the monotonic clock, or `None` if the last one succeeded. It outlives
-/// sessions, so that each new one does not hold the confirmed position back for another [`RETRY_PERIOD`].
+/// When writes began to fail, on the wall clock and the monotonic clock, or `None` if the last one
+/// succeeded. It outlives sessions, so that each new one does not hold the confirmed position back
+/// for another [`RETRY_PERIOD`].
 #[derive(Clone, Debug, Default)]
 pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 
@@ -50,7 +54,8 @@ pub struct ReceiptWriter {
     source: PostgresConfig,
     /// This session's claim to own the relay.
     holder: EpochHolder,
-    /// Collects the discarded receipts until the next write of the relay's state exempts their rows.
+    /// Collects the discarded receipts until the next write of the relay's state exempts their
+    /// rows.
     discarded: DiscardedReceipts,
     failing_since: FailingSince,
     /// When to attempt the next write. It is `Some` only while receipts are being discarded.
@@ -98,8 +103,9 @@ impl ReceiptWriter {
         Some(loss)
     }
 
-    /// Stores receipts with the outcome `disposition` for the skipped events at `places`. A skipped event stays in `pgoutbox.parked`, which
-    /// also satisfies the audit, but it still needs a receipt because an operator may delete it from that table.
+    /// Stores receipts with the outcome `disposition` for the skipped events at `places`. A skipped
+    /// event stays in `pgoutbox.parked`, which also satisfies the audit, but it still needs a
+    /// receipt because an operator may delete it from that table.
     pub async fn write_skipped(
         &mut self,
         session: &mut RenewedSession,
@@ -118,8 +124,9 @@ impl ReceiptWriter {
         }
     }
 
-    /// Exempts the parked events at `places` from the audit if their receipts may have been discarded. Call it before removing
-    /// them: until then, the audit accepts their rows in `pgoutbox.parked` in place of receipts.
+    /// Exempts the parked events at `places` from the audit if their receipts may have been
+    /// discarded. Call it before removing them: until then, the audit accepts their rows in
+    /// `pgoutbox.parked` in place of receipts.
     pub async fn before_removal(
         &self,
         session: &SqlSession,
@@ -131,7 +138,8 @@ impl ReceiptWriter {
         }
     }
 
-    /// Counts a removal of parked events, and forgets the recent loss after [`AFFECTED_REMOVALS`] of them.
+    /// Counts a removal of parked events, and forgets the recent loss after [`AFFECTED_REMOVALS`]
+    /// of them.
     pub fn after_removal(&mut self) {
         self.recent_loss = match self.recent_loss {
             Some((loss, removals_left)) if removals_left > 1 => Some((loss, removals_left - 1)),
@@ -161,7 +169,8 @@ impl ReceiptWriter {
             if since.elapsed() >= RETRY_PERIOD.min(sabotage::max_wait()) {
                 return Err(failure);
             }
-            // Only the third failure is logged. The first is usually a lost connection, which the SQL session reports itself.
+            // Only the third failure is logged. The first is usually a lost connection, which the
+            // SQL session reports itself.
             if attempts == 2 {
                 warn!(%failure, fix = format!("`{CHECK}`"), "retrying a write of receipts; the position waits for up to 60 s");
             }
@@ -170,7 +179,8 @@ impl ReceiptWriter {
         }
     }
 
-    /// Stores an exemption for the outbox rows of the parked events at `places`, which it identifies by their creation times.
+    /// Stores an exemption for the outbox rows of the parked events at `places`, which it
+    /// identifies by their creation times.
     async fn exempt_parked(
         &self,
         session: &SqlSession,
@@ -188,12 +198,15 @@ impl ReceiptWriter {
             return Ok(());
         }
 
-        // This is the server's current transaction ID and time, which keeps the exemption from covering later rows.
+        // This is the server's current transaction ID and time, which keeps the exemption from
+        // covering later rows.
         let horizon = current_receipt_horizon(session).await?;
-        // Apply the change to the relay's stored state now, rather than leaving it to the next regular write.
+        // Apply the change to the relay's stored state now, rather than leaving it to the next
+        // regular write.
         amend_state(session, &self.holder.slot, self.holder.epoch, |state| {
             for (name, times) in &times_by_table {
-                // If the table was renamed, its name no longer identifies it, and every table is a candidate.
+                // If the table was renamed, its name no longer identifies it, and every table is a
+                // candidate.
                 for oid in candidate_table_oids(state, name) {
                     state.exempt_parked(oid, loss, horizon, times);
                 }

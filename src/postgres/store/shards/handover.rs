@@ -1,13 +1,14 @@
 //! Moves an outbox from one set of shards to another, as the central step of `reshard`.
 //!
-//! The new shards are pending: they have state and slots, but do not run. One transaction then gives them the progress that
-//! all old shards have reached, and deletes the old state. The new shards repeat what the faster old ones sent beyond that,
-//! so each key is still complete and in order.
+//! The new shards are pending: they have state and slots, but do not run. One transaction then
+//! gives them the progress that all old shards have reached, and deletes the old state. The new
+//! shards repeat what the faster old ones sent beyond that, so each key is still complete and in
+//! order.
 //!
 //! The checkpoint's `source` says whether the shard currently reads its slot or polls its tables.
 //!
-//! A [`RelayView`] has a shard's state twice: `stored` as it is in the database, and `state` with the
-//! configuration applied. It also has the shard's slot, and the `catalog` of its tables.
+//! A [`RelayView`] has a shard's state twice: `stored` as it is in the database, and `state` with
+//! the configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
 use super::transition::{
     ERROR_CONTEXT, concurrent_change_failure, is_prepared, lock_relays, terminate_slot_holder,
@@ -29,7 +30,8 @@ pub struct Handover<'a> {
 }
 
 impl<'a> Handover<'a> {
-    /// Reads the state of both sets. Pass an empty `new` to check the old set before the new shards exist.
+    /// Reads the state of both sets. Pass an empty `new` to check the old set before the new shards
+    /// exist.
     pub async fn read(
         session: &SqlSession,
         old: &'a [PostgresConfig],
@@ -51,13 +53,14 @@ impl<'a> Handover<'a> {
                 let message = format!("the state of `{slot}` comes from a copy of the database");
                 return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
             }
-            // The old shards are the active ones, so a pending one means that another command has changed the set.
+            // The old shards are the active ones, so a pending one means that another command has
+            // changed the set.
             if state.is_pending_shard() {
                 return Err(concurrent_change_failure());
             }
 
-            // Check the prefixes of the logical messages that the relay last streamed. They are in `stored`, whereas `state` has those
-            // of this command's configuration.
+            // Check the prefixes of the logical messages that the relay last streamed. They are in
+            // `stored`, whereas `state` has those of this command's configuration.
             let prefix = stored.current_state().and_then(|it| it.registry.prefixes.first());
             if let Some(prefix) = prefix
                 && source.mode == SourceMode::Wal
@@ -70,7 +73,8 @@ impl<'a> Handover<'a> {
 
             let should_poll = source.mode == SourceMode::Table;
             let reads_tables = state.checkpoint.source == Source::Tables;
-            // A relay that has switched to polling still owns its former slot until it has dropped it.
+            // A relay that has switched to polling still owns its former slot until it has dropped
+            // it.
             let has_slot_to_drop = should_poll && state.checkpoint.owns_slot;
             if should_poll != reads_tables || has_slot_to_drop {
                 let message = format!(
@@ -93,7 +97,8 @@ impl<'a> Handover<'a> {
             }
         }
 
-        // An entry with a shard key has the shard's own predicate as its filter. Any other filter is the user's.
+        // An entry with a shard key has the shard's own predicate as its filter. Any other filter
+        // is the user's.
         let entries = self
             .old
             .iter()
@@ -113,8 +118,9 @@ impl<'a> Handover<'a> {
 
     /// Returns why the handover has to wait for an old shard, or `None` if it can happen now.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
-        // The new shards will continue at the position of the slowest old shard. That position must not precede the start of any new slot,
-        // or the events in between would be lost. It must also be beyond the last event that an operator has skipped, hence `plus(1)`, or
+        // The new shards will continue at the position of the slowest old shard. That position must
+        // not precede the start of any new slot, or the events in between would be lost. It
+        // must also be beyond the last event that an operator has skipped, hence `plus(1)`, or
         // a new shard would send that event after all.
         let starts = self.new.iter().map(|(_, view)| view.state.checkpoint.position);
         let mut required_position = starts.max().unwrap_or_default();
@@ -136,14 +142,16 @@ impl<'a> Handover<'a> {
             let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
 
             let was_run_by_earlier_release = stored.current_state().is_none();
-            // Right after a backfill, the slot can stream an old backfilled row again. The shard may then have to repeat the backfill, so that
-            // the key's newest event arrives last. The handover waits until that can no longer happen.
+            // Right after a backfill, the slot can stream an old backfilled row again. The shard
+            // may then have to repeat the backfill, so that the key's newest event
+            // arrives last. The handover waits until that can no longer happen.
             let may_repeat_backfill = state
                 .table_oids()
                 .into_iter()
                 .any(|oid| state.backfill_that_may_repeat(oid).is_some());
 
-            // `renames` lists the tables that were renamed since the state recorded them. Starting the relay brings the state up to date.
+            // `renames` lists the tables that were renamed since the state recorded them. Starting
+            // the relay brings the state up to date.
             let obstacle = if was_run_by_earlier_release || !state.renames(catalog).is_empty() {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
@@ -170,8 +178,8 @@ impl<'a> Handover<'a> {
         Ok(None)
     }
 
-    /// Hands over in one transaction and returns `None`, or changes nothing and returns the [obstacle](Self::obstacle).
-    /// After a failure, drop the SQL session to roll back.
+    /// Hands over in one transaction and returns `None`, or changes nothing and returns the
+    /// [obstacle](Self::obstacle). After a failure, drop the SQL session to roll back.
     pub async fn commit(
         session: &SqlSession,
         old: &'a [PostgresConfig],
@@ -181,7 +189,8 @@ impl<'a> Handover<'a> {
         let mut locked_rows = lock_relays(session, &all).await?;
         let handover = Self::read(session, old, new).await?;
         handover.check_preconditions()?;
-        // A pending shard can take over only if nothing has happened to its tables or its slot since it was prepared.
+        // A pending shard can take over only if nothing has happened to its tables or its slot
+        // since it was prepared.
         if handover.new.iter().any(|(source, view)| !is_prepared(source, view)) {
             return Err(concurrent_change_failure());
         }
@@ -204,7 +213,8 @@ impl<'a> Handover<'a> {
         Ok(None)
     }
 
-    /// Activates the new shard `view`: advances its slot, and gives it the old shards' progress, skipped events and leases.
+    /// Activates the new shard `view`: advances its slot, and gives it the old shards' progress,
+    /// skipped events and leases.
     async fn activate_shard(
         &self,
         session: &SqlSession,
@@ -215,8 +225,9 @@ impl<'a> Handover<'a> {
         let state = &mut self.inherit_state(view.state.clone());
         if state.checkpoint.source == Source::Slot {
             let sql = "SELECT FROM pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, pg_current_wal_flush_lsn()))";
-            // A tagged position is one byte short of a WAL record, which shows that the relay itself moved the slot. The slot is
-            // therefore still recognized if this transaction does not commit.
+            // A tagged position is one byte short of a WAL record, which shows that the relay
+            // itself moved the slot. The slot is therefore still recognized if this
+            // transaction does not commit.
             let position = slot::tagged(state.checkpoint.position);
             let confirmed = view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn);
             if confirmed.is_none_or(|confirmed| confirmed < position) {
@@ -228,13 +239,15 @@ impl<'a> Handover<'a> {
         // `holder` proves ownership of the state, which is required to write parked events.
         let holder = transaction.take_ownership(state, catalog).await?;
 
-        // Each shard takes the skipped events of its own rows. The last takes all that remain, including those whose rows are gone.
+        // Each shard takes the skipped events of its own rows. The last takes all that remain,
+        // including those whose rows are gone.
         let is_last =
             state.registry.shard.as_ref().is_some_and(|shard| shard.index + 1 == shard.of);
         for (_, old) in &self.old {
             let from = &old.stored.row.slot;
-            // Find the tables of which the old shard has stored events. Those are all skipped events, because `obstacle` has
-            // found no parked event or dead letter. `for_reading_relay` points the query at the old shard.
+            // Find the tables of which the old shard has stored events. Those are all skipped
+            // events, because `obstacle` has found no parked event or dead letter.
+            // `for_reading_relay` points the query at the old shard.
             let with_events =
                 holder.for_reading_relay(from).tables_with_stored_events(session).await?;
             if is_last {
@@ -249,8 +262,9 @@ impl<'a> Handover<'a> {
             }
         }
 
-        // A relay's *start snapshot*, stored as `published_from`, sees the rows that existed before the relay did. A row predates the new
-        // shard only if it predates all old shards, so their snapshots are intersected. If any old shard has none, the result is `None`.
+        // A relay's *start snapshot*, stored as `published_from`, sees the rows that existed before
+        // the relay did. A row predates the new shard only if it predates all old shards,
+        // so their snapshots are intersected. If any old shard has none, the result is `None`.
         let start_snapshots = self.old.iter().map(|(_, old)| old.stored.row.published_from.clone());
         let start_snapshot =
             start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
@@ -263,7 +277,8 @@ impl<'a> Handover<'a> {
         transaction.save(state).await
     }
 
-    /// Turns the `state` of a pending shard into an active one, in which a row is processed only if all old shards have passed it.
+    /// Turns the `state` of a pending shard into an active one, in which a row is processed only if
+    /// all old shards have passed it.
     fn inherit_state(&self, mut state: State) -> State {
         let old_states = || self.old.iter().map(|(_, view)| &view.state);
         let least_progress = |progress_of: &dyn Fn(&State) -> Progress| {
@@ -278,8 +293,9 @@ impl<'a> Handover<'a> {
         let mut shared = least_progress(&|old| old.checkpoint.progress.clone());
         for oid in state.table_oids() {
             let progress = least_progress(&|old| old.progress(oid));
-            // In a table that is polled by its status column (`mark`), that column says which rows are processed, so the table's
-            // progress does not limit the shared one. The new shard uses the column if any old shard did. The other old shards may
+            // In a table that is polled by its status column (`mark`), that column says which rows
+            // are processed, so the table's progress does not limit the shared one. The
+            // new shard uses the column if any old shard did. The other old shards may
             // have sent rows without marking them, and those rows are merely sent again.
             let status_column = old_states().find_map(|old| old.entry(oid)?.mark.clone());
             if status_column.is_none() {
@@ -297,14 +313,17 @@ impl<'a> Handover<'a> {
                 entry.mark = status_column;
                 entry.caught_up_xid = old_entries().map(|old| old.caught_up_xid).min().flatten();
                 entry.leftovers = leftovers;
-                // These rows were delivered, but could not be marked yet, and must not be sent again.
+                // These rows were delivered, but could not be marked yet, and must not be sent
+                // again.
                 entry.unmarked = old_entries().flat_map(|old| old.unmarked.clone()).collect();
-                // This counts the runs of `recover`, and is part of the IDs by which receivers deduplicate events.
+                // This counts the runs of `recover`, and is part of the IDs by which receivers
+                // deduplicate events.
                 entry.recoveries = old_entries().filter_map(|old| old.recoveries).max();
             });
         }
 
-        // The `baseline` of a progress describes old processed rows by the column values of one table, so it cannot be shared.
+        // The `baseline` of a progress describes old processed rows by the column values of one
+        // table, so it cannot be shared.
         state.checkpoint.progress = Progress { baseline: None, ..shared };
         // Take over the audit's record of which rows need no receipt.
         state.inherit_receipt_horizons(&old_states().collect::<Vec<_>>());

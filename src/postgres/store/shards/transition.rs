@@ -1,7 +1,8 @@
 //! Implements the steps of `reshard` before and after the handover.
 //!
-//! Pending shards have state and slots, and can still be canceled. The handover deletes the state of the replaced set, whose slots are dropped afterwards. Each step
-//! checks the stored state again, because another `reshard` may run at the same time.
+//! Pending shards have state and slots, and can still be canceled. The handover deletes the state
+//! of the replaced set, whose slots are dropped afterwards. Each step checks the stored state
+//! again, because another `reshard` may run at the same time.
 //!
 //! A [`StateTransaction`] locks one relay's
 //! state, and `commit_without_saving` commits its other statements without writing a new state.
@@ -18,8 +19,9 @@ use crate::primitives::lsn::Lsn;
 
 pub(super) const ERROR_CONTEXT: &str = "changing the set of shards";
 
-/// Resets the state of a pending shard. `position` is the start of its new slot, or `None` if the shard polls.
-/// `catalog` must have been read before the slot was created, so that any later change to the tables is noticed.
+/// Resets the state of a pending shard. `position` is the start of its new slot, or `None` if the
+/// shard polls. `catalog` must have been read before the slot was created, so that any later change
+/// to the tables is noticed.
 pub async fn restart_pending(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -38,16 +40,19 @@ pub async fn restart_pending(
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
-    // Taking ownership keeps any running session from writing the state. It also records the server's identity, so that the relay will
-    // notice if the state is later restored into a copy of the database.
+    // Taking ownership keeps any running session from writing the state. It also records the
+    // server's identity, so that the relay will notice if the state is later restored into a
+    // copy of the database.
     transaction.take_ownership(&mut state, catalog).await?;
     transaction.commit(&state).await
 }
 
-/// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
+/// Whether a pending shard can take over: nothing has happened to its tables or its slot since it
+/// was prepared.
 pub fn is_prepared(source: &PostgresConfig, view: &RelayView) -> bool {
     let state = &view.state;
-    // The shard must have been prepared for the mode that is configured now: with a slot for WAL mode, and without one for polling.
+    // The shard must have been prepared for the mode that is configured now: with a slot for WAL
+    // mode, and without one for polling.
     let has_source = match state.checkpoint.source {
         Source::Slot => source.mode == SourceMode::Wal && view.has_usable_slot(),
         Source::Tables => source.mode == SourceMode::Table,
@@ -61,7 +66,8 @@ pub fn is_prepared(source: &PostgresConfig, view: &RelayView) -> bool {
         && state.registry.tables.values().all(|it| it.pin.is_none())
 }
 
-/// Removes pending shards. Each slot is dropped before its state, so that an interruption leaves no slot without state.
+/// Removes pending shards. Each slot is dropped before its state, so that an interruption leaves no
+/// slot without state.
 pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<(), Failure> {
     let locked_rows = lock_relays(session, &Vec::from_iter(pending)).await?;
     for (transaction, source) in locked_rows.iter().zip(pending) {
@@ -76,7 +82,8 @@ pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<
     session.commit(ERROR_CONTEXT).await
 }
 
-/// Drops the slots of the replaced set, unless a stored relay has the same name. Returns the names of the dropped slots.
+/// Drops the slots of the replaced set, unless a stored relay has the same name. Returns the names
+/// of the dropped slots.
 pub async fn drop_replaced_slots(
     session: &SqlSession,
     set: &str,
@@ -95,12 +102,13 @@ pub async fn drop_replaced_slots(
     Ok(dropped)
 }
 
-/// Records that nothing of the replaced set remains. A running relay continues, and picks the change up at its next write.
+/// Records that nothing of the replaced set remains. A running relay continues, and picks the
+/// change up at its next write.
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let transaction = StateTransaction::begin(session, name).await?;
-    // Nothing is written if the state was restored from a dump (it is not trusted), or if a release with an older storage format
-    // has run since it was written (there is no current state).
+    // Nothing is written if the state was restored from a dump (it is not trusted), or if a release
+    // with an older storage format has run since it was written (there is no current state).
     let stored = StoredState::read(session, name).await?.filter(|it| it.is_trusted);
     let Some(mut state) = stored.as_ref().and_then(StoredState::current_state).cloned() else {
         return transaction.commit_without_saving().await;
@@ -123,13 +131,15 @@ pub async fn drop_pending_slot(session: &SqlSession, view: &RelayView) -> Result
     transaction.commit_without_saving().await
 }
 
-/// Drops a slot of this database, even if another client is reading or creating it. Returns whether it existed.
+/// Drops a slot of this database, even if another client is reading or creating it. Returns whether
+/// it existed.
 async fn drop_slot(session: &SqlSession, name: &str) -> Result<bool, Failure> {
     if !slot::describe(session, name).await?.is_some_and(|it| it.is_local_pgoutput()) {
         return Ok(false);
     }
     terminate_slot_holder(session, name).await?;
-    // A slot that was still being created disappears with its creator, so it is dropped only if it still exists.
+    // A slot that was still being created disappears with its creator, so it is dropped only if it
+    // still exists.
     let exists =
         format!("EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {})", literal(name));
     slot::drop_slot(session, name, &exists).await.map(|()| true)
@@ -142,8 +152,8 @@ pub(super) async fn terminate_slot_holder(session: &SqlSession, slot: &str) -> R
     session.query(ERROR_CONTEXT, sql, &[&slot]).await.map(drop)
 }
 
-/// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns one handle per relay,
-/// and all of them share that transaction.
+/// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns
+/// one handle per relay, and all of them share that transaction.
 pub(super) async fn lock_relays<'a>(
     session: &'a SqlSession,
     sources: &[&'a PostgresConfig],

@@ -1,4 +1,5 @@
-//! Defines the checkpoint: the small part of a relay's state that every write replaces, stored as JSON in `pgoutbox.relay`.
+//! Defines the checkpoint: the small part of a relay's state that every write replaces, stored as
+//! JSON in `pgoutbox.relay`.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +9,9 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Where the relay reads, and how far it has come.
 ///
-/// No field may be named `tables` or `held`. Format 1 stores its polling state in the same column, with these JSON keys, so a
-/// format 1 release would misread such a field when it decides which rows retention may delete.
+/// No field may be named `tables` or `held`. Format 1 stores its polling state in the same column,
+/// with these JSON keys, so a format 1 release would misread such a field when it decides which
+/// rows retention may delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Checkpoint {
     /// The version of the storage format.
@@ -18,34 +20,42 @@ pub struct Checkpoint {
     /// format 1 release has run since, and this checkpoint is outdated.
     pub epoch: Option<i64>,
     pub source: Source,
-    /// All events before this position are settled. Polled rows have no LSN, so polling makes up positions by adding 1 for each page of rows.
-    /// The WAL grows faster than that, so a made-up position never gets ahead of the server's real LSNs.
+    /// All events before this position are settled. Polled rows have no LSN, so polling makes up
+    /// positions by adding 1 for each page of rows. The WAL grows faster than that, so a
+    /// made-up position never gets ahead of the server's real LSNs.
     pub position: Lsn,
     /// The rows that are processed in every table that is not pinned.
     pub progress: Progress,
-    /// `progress` covers every row committed before this time, which is in PostgreSQL's text format.
+    /// `progress` covers every row committed before this time, which is in PostgreSQL's text
+    /// format.
     pub at: Option<String>,
     /// The cursor of the unfinished pass of polling, if there is one.
     pub round: Option<RoundCursor>,
     /// The cursor of the unfinished backfill, if there is one.
     pub backfill: Option<BackfillCursor>,
-    /// Whether a slot with the relay's name belongs to it. This matters only while `source` is [`Source::Tables`].
+    /// Whether a slot with the relay's name belongs to it. This matters only while `source` is
+    /// [`Source::Tables`].
     pub owns_slot: bool,
-    /// Whether the relay has given up that slot when it switched to reading the tables. The slot must then be dropped, and not read again.
+    /// Whether the relay has given up that slot when it switched to reading the tables. The slot
+    /// must then be dropped, and not read again.
     pub discards_slot: bool,
-    /// The relay may replace its slot if the server fails to decode WAL before this position. `pgoutbox recover` sets it.
+    /// The relay may replace its slot if the server fails to decode WAL before this position.
+    /// `pgoutbox recover` sets it.
     pub replace_before: Lsn,
     /// The slot may stream rows that a backfill has already read, up to this position.
     pub overlap_until: Lsn,
-    /// When the relay found that its slot had been invalidated, recreated or advanced, if that has happened.
+    /// When the relay found that its slot had been invalidated, recreated or advanced, if that has
+    /// happened.
     pub replaced_at: Option<Timestamp>,
-    /// The cause of the incident at `replaced_at`. It is `true` if PostgreSQL invalidated the slot and the relay replaced it
-    /// (`on_slot_lost: recover`), and `false` if another client recreated or advanced the slot.
+    /// The cause of the incident at `replaced_at`. It is `true` if PostgreSQL invalidated the slot
+    /// and the relay replaced it (`on_slot_lost: recover`), and `false` if another client
+    /// recreated or advanced the slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_invalidated: bool,
 }
 
-/// Where the relay currently reads events. This differs from the configured mode during a recovery or a change of mode.
+/// Where the relay currently reads events. This differs from the configured mode during a recovery
+/// or a change of mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
@@ -72,7 +82,8 @@ pub struct BackfillCursor {
     pub phase: BackfillPhase,
     /// The last settled value of the phase's sort key, or `None` at the start of the phase.
     pub after: Option<i128>,
-    /// Identifies the table's data files. A rewrite changes them and moves rows, which invalidates a cursor by `ctid`.
+    /// Identifies the table's data files. A rewrite changes them and moves rows, which invalidates
+    /// a cursor by `ctid`.
     pub files: String,
     /// The number of rows sent so far, which is used only to report progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,10 +94,12 @@ pub struct BackfillCursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BackfillPhase {
-    /// Reads the rows without an order value whose `xmin` precedes the backfill's snapshot, sorted by `ctid`.
+    /// Reads the rows without an order value whose `xmin` precedes the backfill's snapshot, sorted
+    /// by `ctid`.
     Stable,
-    /// Reads the other rows without an order value, sorted by `xmin`. An update during `Stable` can move a row to a `ctid` that
-    /// the cursor has already passed, but it also gives the row a new `xmin`, so this phase finds it.
+    /// Reads the other rows without an order value, sorted by `xmin`. An update during `Stable` can
+    /// move a row to a `ctid` that the cursor has already passed, but it also gives the row a
+    /// new `xmin`, so this phase finds it.
     Recent,
     /// Reads the rows that have an order value, sorted by it.
     Ordered,

@@ -1,8 +1,10 @@
-//! Records a relay's *deployment*: whether it is configured or a trial, and which sinks it delivers to.
+//! Records a relay's *deployment*: whether it is configured or a trial, and which sinks it delivers
+//! to.
 //!
 //! A trial (`run --url`) and a production relay can have the same name, and therefore the same
 //! stored position. This record tells them apart, so that printing an event never counts as
-//! delivering it to a broker. It is stored in one of the relay's JSON documents, and so needs no DDL.
+//! delivering it to a broker. It is stored in one of the relay's JSON documents, and so needs no
+//! DDL.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +47,8 @@ struct RecordedSink {
     name: String,
     /// The messaging system, such as `kafka`.
     kind: String,
-    /// A digest of the sink's server addresses. They are not stored, because every reader of the relay's state could see them.
+    /// A digest of the sink's server addresses. They are not stored, because every reader of the
+    /// relay's state could see them.
     address_digest: String,
 }
 
@@ -65,8 +68,9 @@ impl Deployment {
         Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
     }
 
-    /// Guesses the deployment from the sinks in the latest receipts, for a relay of an earlier release that stored no such record.
-    /// Even if the only sink is `stdout`, the kind stays unknown: a trial has that sink, but so does a configuration file without `sinks`.
+    /// Guesses the deployment from the sinks in the latest receipts, for a relay of an earlier
+    /// release that stored no such record. Even if the only sink is `stdout`, the kind stays
+    /// unknown: a trial has that sink, but so does a configuration file without `sinks`.
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];
@@ -86,8 +90,8 @@ impl Deployment {
         self.sinks.iter().any(|sink| sink.kind != STDOUT)
     }
 
-    /// Whether the relay is known to only print events, and is not known to have a configuration file. Only such a relay's
-    /// position may be advanced by a trial that prints.
+    /// Whether the relay is known to only print events, and is not known to have a configuration
+    /// file. Only such a relay's position may be advanced by a trial that prints.
     pub fn is_printing_trial(&self) -> bool {
         self.kind != DeploymentKind::Configured && !self.sinks.is_empty() && !self.delivers()
     }
@@ -99,8 +103,9 @@ impl Deployment {
 
     /// Returns the record to store when this deployment takes the relay over from `previous`.
     ///
-    /// A trial never relabels another relay as a trial, because `drop --trial` would then remove that relay. So a trial leaves the
-    /// record of a configured relay unchanged. In any other record, it replaces the sinks and keeps the kind.
+    /// A trial never relabels another relay as a trial, because `drop --trial` would then remove
+    /// that relay. So a trial leaves the record of a configured relay unchanged. In any other
+    /// record, it replaces the sinks and keeps the kind.
     pub fn after_takeover_from(self, previous: &Self) -> Self {
         match (self.kind, previous.kind) {
             (DeploymentKind::Trial, DeploymentKind::Configured) => previous.clone(),
@@ -109,7 +114,8 @@ impl Deployment {
         }
     }
 
-    /// Returns the record to store for a slot that another client created. It is never a trial, so `drop --trial` spares the slot.
+    /// Returns the record to store for a slot that another client created. It is never a trial, so
+    /// `drop --trial` spares the slot.
     pub fn on_adopted_slot(self) -> Self {
         self.after_takeover_from(&Self::unknown())
     }

@@ -1,8 +1,10 @@
-//! Records which rows of a table are exempt from the audit because their receipts were lost (docs/audit.md).
+//! Records which rows of a table are exempt from the audit because their receipts were lost
+//! (docs/audit.md).
 //!
-//! An exemption describes its rows by bounds rather than by IDs. To limit the size of the stored state, exemptions and their
-//! ranges are merged, which can exempt more rows but never fewer. A [`ReceiptHorizon`] serves as an upper bound here: it is a
-//! transaction ID and a time, and a row precedes it if its `xmin` or its creation time does.
+//! An exemption describes its rows by bounds rather than by IDs. To limit the size of the stored
+//! state, exemptions and their ranges are merged, which can exempt more rows but never fewer. A
+//! [`ReceiptHorizon`] serves as an upper bound here: it is a transaction ID and a time, and a row
+//! precedes it if its `xmin` or its creation time does.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +14,8 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Beyond this number, a table's two oldest exemptions are merged.
 const MAX_EXEMPTIONS_PER_TABLE: usize = 16;
-/// How many ranges of creation times an exemption for parked events can have. Beyond this, the closest ones are merged.
+/// How many ranges of creation times an exemption for parked events can have. Beyond this, the
+/// closest ones are merged.
 const MAX_RANGES: usize = 100;
 /// How far the application's clock may differ from the server's, in microseconds.
 pub const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
@@ -25,7 +28,8 @@ pub type CreatedRange = (Timestamp, Timestamp);
 pub enum LossCause {
     /// The relay could not store receipts, and discarded them.
     WriteFailure,
-    /// A standby was promoted. It may lack the latest receipts, although the slot has passed their events and will not send them again.
+    /// A standby was promoted. It may lack the latest receipts, although the slot has passed their
+    /// events and will not send them again.
     Failover,
 }
 
@@ -37,17 +41,21 @@ pub struct ReceiptLoss {
     pub until: Timestamp,
 }
 
-/// Exempts the rows that satisfy all of the bounds `after`, `before` and `created`. A bound that is `None` excludes no row.
+/// Exempts the rows that satisfy all of the bounds `after`, `before` and `created`. A bound that is
+/// `None` excludes no row.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Exemption {
     pub loss: ReceiptLoss,
-    /// The table's progress before the loss. Only rows that were unprocessed at that time are exempt. It is `None` in an exemption for
-    /// parked events. Their rows count as processed once parked, but get a receipt only later, so this bound would exclude them.
+    /// The table's progress before the loss. Only rows that were unprocessed at that time are
+    /// exempt. It is `None` in an exemption for parked events. Their rows count as processed
+    /// once parked, but get a receipt only later, so this bound would exclude them.
     pub after: Option<Progress>,
-    /// A point after every event whose receipt was lost. Only rows that precede it are exempt. It is `None` until the running relay next
-    /// writes the state, and sets it with [`State::close_exemptions`].
+    /// A point after every event whose receipt was lost. Only rows that precede it are exempt. It
+    /// is `None` until the running relay next writes the state, and sets it with
+    /// [`State::close_exemptions`].
     pub before: Option<ReceiptHorizon>,
-    /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if some are unknown.
+    /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if
+    /// some are unknown.
     pub created: Option<Vec<CreatedRange>>,
 }
 
@@ -58,13 +66,16 @@ impl ReceiptLoss {
 }
 
 impl Exemption {
-    /// Returns an SQL condition for the exempt rows. It is never NULL for a row with a creation time.
+    /// Returns an SQL condition for the exempt rows. It is never NULL for a row with a creation
+    /// time.
     pub fn exempt_rows_sql(&self, table: &Table) -> String {
         let after = self.after.as_ref().map(|progress| progress.unprocessed_sql(table));
 
-        // An update gives a row a new `xmin`, so an updated row stays exempt only if its creation time precedes the bound. That time
-        // may come from the application's clock, which can be ahead of the server's, so the bound gets a margin. The margin is added
-        // only if `created` limits the rows too, because it would otherwise exempt all rows of the following minute.
+        // An update gives a row a new `xmin`, so an updated row stays exempt only if its creation
+        // time precedes the bound. That time may come from the application's clock, which
+        // can be ahead of the server's, so the bound gets a margin. The margin is added
+        // only if `created` limits the rows too, because it would otherwise exempt all rows of the
+        // following minute.
         let before = self.before.map(|mut bound| {
             if self.created.is_some() {
                 bound.time = bound.time.plus_micros(MAX_CLOCK_SKEW_MICROS);
@@ -88,20 +99,23 @@ impl Exemption {
             && self.created.as_ref().is_none_or(|ranges| ranges.iter().any(includes))
     }
 
-    /// Whether all exempt rows precede `time`, so that a receipt horizon at that time makes this exemption redundant.
+    /// Whether all exempt rows precede `time`, so that a receipt horizon at that time makes this
+    /// exemption redundant.
     pub fn precedes(&self, time: Timestamp) -> bool {
         let newest = self.created.iter().flatten().map(|(_, newest)| *newest).max();
         self.before.is_some_and(|bound| bound.time < time)
             && newest.is_none_or(|newest| newest < time)
     }
 
-    /// Widens this exemption to cover the rows of `other` as well. A bound that either lacks is dropped.
+    /// Widens this exemption to cover the rows of `other` as well. A bound that either lacks is
+    /// dropped.
     fn merge(&mut self, other: Self) {
         self.loss.until = self.loss.until.max(other.loss.until);
         self.after = self.after.take().zip(other.after).map(|(ours, theirs)| ours.min(&theirs));
         self.before = self.before.zip(other.before).map(|(ours, theirs)| ours.max(theirs));
-        // `after` already limits an ordinary exemption to the rows of the loss, so one range is enough. An exemption for parked events
-        // has no `after`, and a single range would also exempt every row that was created between two of those events.
+        // `after` already limits an ordinary exemption to the rows of the loss, so one range is
+        // enough. An exemption for parked events has no `after`, and a single range would
+        // also exempt every row that was created between two of those events.
         let limit = if self.after.is_some() { 1 } else { MAX_RANGES };
         self.created = self
             .created
@@ -112,7 +126,8 @@ impl Exemption {
 }
 
 impl TableEntry {
-    /// Adds an exemption, or merges it into one for the same loss. Those for parked events, which have no `after`, stay separate.
+    /// Adds an exemption, or merges it into one for the same loss. Those for parked events, which
+    /// have no `after`, stay separate.
     pub(super) fn add_exemption(&mut self, new: Exemption) {
         let identity = |exemption: &Exemption| {
             (exemption.loss.cause, exemption.loss.since, exemption.after.is_some())
@@ -139,7 +154,8 @@ impl State {
         }
     }
 
-    /// Exempts the rows of parked events in the table `oid`, given their creation times. `now` becomes the upper bound.
+    /// Exempts the rows of parked events in the table `oid`, given their creation times. `now`
+    /// becomes the upper bound.
     pub fn exempt_parked(
         &mut self,
         oid: u32,
@@ -151,7 +167,8 @@ impl State {
         self.add_exemption(oid, Exemption { loss, after: None, before: Some(now), created });
     }
 
-    /// Adds an exemption to a table, if the table has a receipt horizon. Without one, none of its rows needs a receipt anyway.
+    /// Adds an exemption to a table, if the table has a receipt horizon. Without one, none of its
+    /// rows needs a receipt anyway.
     pub fn add_exemption(&mut self, oid: u32, exemption: Exemption) {
         if self.entry(oid).is_some_and(|it| it.horizon.is_some()) {
             self.edit_entry(oid, |entry| entry.add_exemption(exemption));
@@ -169,21 +186,24 @@ impl State {
         }
     }
 
-    /// Returns the progress that holds for all partitions of the table. A partition that used to be an outbox table of its own may
-    /// be behind the others. Until the next backfill, its progress is listed in the `inherited` field of the table's pin.
+    /// Returns the progress that holds for all partitions of the table. A partition that used to be
+    /// an outbox table of its own may be behind the others. Until the next backfill, its
+    /// progress is listed in the `inherited` field of the table's pin.
     pub fn least_progress(&self, oid: u32) -> Progress {
         let inherited = self.pin_of(oid).into_iter().flat_map(|pin| &pin.inherited);
         inherited.fold(self.progress(oid), |least, partition| least.min(&partition.progress))
     }
 }
 
-/// Returns at most `limit` sorted ranges that cover `ranges`, by merging those that are closest to each other.
+/// Returns at most `limit` sorted ranges that cover `ranges`, by merging those that are closest to
+/// each other.
 fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
     let distance_micros = |(_, earlier_end): &CreatedRange, (later_start, _): &CreatedRange| {
         later_start.as_micros() - earlier_end.as_micros()
     };
     let merge_neighbors = |ranges: &mut Vec<CreatedRange>, max_distance: i64| {
-        // `dedup_by` removes `later` if the closure returns true, so `earlier` is first extended to its end.
+        // `dedup_by` removes `later` if the closure returns true, so `earlier` is first extended to
+        // its end.
         ranges.dedup_by(|later, earlier| {
             let is_close = distance_micros(earlier, later) <= max_distance;
             if is_close {
@@ -199,8 +219,8 @@ fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
     ranges.sort_unstable();
     merge_neighbors(&mut ranges, /* max_distance */ 0);
 
-    // `limit` ranges have `limit - 1` gaps between them. So keep that many of the widest gaps, and close the next widest one along
-    // with all that are no wider.
+    // `limit` ranges have `limit - 1` gaps between them. So keep that many of the widest gaps, and
+    // close the next widest one along with all that are no wider.
     let neighbors = ranges.iter().zip(ranges.iter().skip(1));
     let mut distances: Vec<_> =
         neighbors.map(|(earlier, later)| distance_micros(earlier, later)).collect();

@@ -1,10 +1,12 @@
 //! Decides whether the stream waits for the `SELECT` privilege that a table's backfill lacks.
 //!
-//! Waiting keeps later rows from overtaking the gap, but it stops the whole stream at the table's next row. The relay therefore
-//! waits only for a grant that it can expect:
+//! Waiting keeps later rows from overtaking the gap, but it stops the whole stream at the table's
+//! next row. The relay therefore waits only for a grant that it can expect:
 //!
-//! - A table that is configured by name waits indefinitely, because no relay starts without that privilege.
-//! - A table that matches a pattern may stream without it. It waits only while its pin has a [`GrantWait`].
+//! - A table that is configured by name waits indefinitely, because no relay starts without that
+//!   privilege.
+//! - A table that matches a pattern may stream without it. It waits only while its pin has a
+//!   [`GrantWait`].
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +17,8 @@ use crate::primitives::timestamp::Timestamp;
 /// This exceeds the minute that the catalog can take to show a grant through a role membership.
 const MAX_GRANT_WAIT_MICROS: i64 = 90 * 1_000_000;
 
-/// The wait of a new table that matches a pattern. It is stored, so that a restart neither ends nor extends it.
+/// The wait of a new table that matches a pattern. It is stored, so that a restart neither ends nor
+/// extends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GrantWait {
@@ -33,7 +36,8 @@ impl State {
 
     /// Starts and ends the waits of the tables that match a pattern. `now` is the server's time.
     pub fn update_grant_waits(&mut self, catalog: &Catalog, now: Timestamp) {
-        // Once one table has waited in vain, all waits end, so that a series of new tables does not prolong the stall.
+        // Once one table has waited in vain, all waits end, so that a series of new tables does not
+        // prolong the stall.
         let has_waited_in_vain = catalog.tables.values().any(|table| {
             table.lacks_only_grant()
                 && matches!(self.grant_wait(table), Some(GrantWait::Until(deadline)) if now >= deadline)
@@ -43,7 +47,8 @@ impl State {
             let is_published = table.fingerprint.is_some();
             let next_wait = match self.grant_wait(table) {
                 Some(GrantWait::Undecided) if is_published => {
-                    // The slot has all rows of a table that was published from its creation, so there is no gap to overtake.
+                    // The slot has all rows of a table that was published from its creation, so
+                    // there is no gap to overtake.
                     let should_wait = table.is_published_late
                         && !has_waited_in_vain
                         && self.expects_grants(catalog);
@@ -56,8 +61,9 @@ impl State {
         }
     }
 
-    /// Whether this deployment lets the relay read its tables: some table is readable, and every other one still awaits its grant.
-    /// Once a wait has expired, new tables do not wait for as long as that table stays unreadable.
+    /// Whether this deployment lets the relay read its tables: some table is readable, and every
+    /// other one still awaits its grant. Once a wait has expired, new tables do not wait for as
+    /// long as that table stays unreadable.
     fn expects_grants(&self, catalog: &Catalog) -> bool {
         let tables = &catalog.tables;
         tables.values().any(|table| table.may_select())

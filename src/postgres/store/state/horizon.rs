@@ -1,10 +1,13 @@
-//! Maintains each table's receipt horizon, which tells the audit and retention which rows need a receipt (docs/audit.md).
+//! Maintains each table's receipt horizon, which tells the audit and retention which rows need a
+//! receipt (docs/audit.md).
 //!
-//! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because receipts were lost.
-//! The horizons are stored in the registry. A pgoutbox release
-//! that predates receipts drops the horizons with its first write, so the rows that it delivers after a downgrade need no receipt.
+//! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because
+//! receipts were lost. The horizons are stored in the registry. A pgoutbox release
+//! that predates receipts drops the horizons with its first write, so the rows that it delivers
+//! after a downgrade need no receipt.
 //!
-//! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is invalid once they change.
+//! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is
+//! invalid once they change.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +18,9 @@ use crate::postgres::table::{Catalog, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
-/// The point from which rows need a receipt. A row needs none if its `xmin` precedes `xid`, or if it was created before
-/// `time`. The time is needed because an update or a rewrite gives an old row a new `xmin`.
+/// The point from which rows need a receipt. A row needs none if its `xmin` precedes `xid`, or if
+/// it was created before `time`. The time is needed because an update or a rewrite gives an old row
+/// a new `xmin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReceiptHorizon {
     /// A transaction ID. No row precedes 0, so with that value only `time` applies.
@@ -31,7 +35,8 @@ pub struct ReceiptPeriod {
     pub horizon: ReceiptHorizon,
     /// The timeline on which the slot was last confirmed; `None` without a slot.
     pub timeline: Option<u32>,
-    /// The latest time to which the expiry of receipts has moved a horizon. It is used only for reporting.
+    /// The latest time to which the expiry of receipts has moved a horizon. It is used only for
+    /// reporting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expired_before: Option<Timestamp>,
 }
@@ -40,8 +45,9 @@ pub struct ReceiptPeriod {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TableHorizon {
     pub horizon: ReceiptHorizon,
-    /// A description of the table's ID and creation time columns, including their types. Rows are matched with receipts by the
-    /// values of these columns, so older receipts may no longer match after a change.
+    /// A description of the table's ID and creation time columns, including their types. Rows are
+    /// matched with receipts by the values of these columns, so older receipts may no longer
+    /// match after a change.
     columns: String,
     /// The SQL row filter that selects the relay's events, if there is one.
     filter: Option<String>,
@@ -55,19 +61,21 @@ impl ReceiptHorizon {
 }
 
 impl State {
-    /// Records the start of a session that stores receipts. `now` has the server's current transaction ID and time, and `timeline` is that
-    /// of the session's slot, if it has one.
+    /// Records the start of a session that stores receipts. `now` has the server's current
+    /// transaction ID and time, and `timeline` is that of the session's slot, if it has one.
     ///
-    /// After a failover, the slot may have passed events whose receipts the promoted standby never received. Receipts are written
-    /// before the progress, so a row that is processed according to that server's state has its receipt there. Only the unprocessed
-    /// rows therefore become exempt.
+    /// After a failover, the slot may have passed events whose receipts the promoted standby never
+    /// received. Receipts are written before the progress, so a row that is processed according
+    /// to that server's state has its receipt there. Only the unprocessed rows therefore become
+    /// exempt.
     pub fn expect_receipts(
         &mut self,
         now: ReceiptHorizon,
         timeline: Option<u32>,
         catalog: &Catalog,
     ) {
-        // A changed timeline means a failover. The sabotage `KeepHorizon` ignores it, so that no rows become exempt.
+        // A changed timeline means a failover. The sabotage `KeepHorizon` ignores it, so that no
+        // rows become exempt.
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
                 && !sabotage::active(Fault::KeepHorizon)
@@ -75,7 +83,8 @@ impl State {
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::Failover, now.time));
         }
-        // An exemption stays open-ended while receipts may be lost. This session stores them again, so all such exemptions end now.
+        // An exemption stays open-ended while receipts may be lost. This session stores them again,
+        // so all such exemptions end now.
         self.close_exemptions(now);
 
         let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
@@ -94,7 +103,8 @@ impl State {
         }
     }
 
-    /// Advances the table's receipt horizon to `time`, so that the receipts of earlier rows can be deleted.
+    /// Advances the table's receipt horizon to `time`, so that the receipts of earlier rows can be
+    /// deleted.
     pub fn expire_receipts(&mut self, oid: u32, time: Timestamp) {
         self.edit_entry(oid, |entry| {
             if let Some(stored) = &mut entry.horizon {
@@ -108,10 +118,12 @@ impl State {
         }
     }
 
-    /// Remembers the OID and name of a table whose entry is about to be removed, so that its receipts are not credited to other tables.
+    /// Remembers the OID and name of a table whose entry is about to be removed, so that its
+    /// receipts are not credited to other tables.
     ///
-    /// A receipt names its table by OID and name, but a restore changes the OID and a rename changes the name. If the audit knows neither,
-    /// it therefore lets the receipt match a row of any table. This record keeps the removed table known.
+    /// A receipt names its table by OID and name, but a restore changes the OID and a rename
+    /// changes the name. If the audit knows neither, it therefore lets the receipt match a row
+    /// of any table. This record keeps the removed table known.
     pub fn retire_table(&mut self, oid: u32) {
         if let Some(entry) = self.entry(oid)
             && self.registry.receipts.is_some()
@@ -121,8 +133,8 @@ impl State {
         }
     }
 
-    /// Returns an SQL condition, never NULL, for the rows of `table` that need a receipt. `oid` selects the entry, as in
-    /// [`Self::receipt_horizon`].
+    /// Returns an SQL condition, never NULL, for the rows of `table` that need a receipt. `oid`
+    /// selects the entry, as in [`Self::receipt_horizon`].
     pub fn needs_receipt_sql(&self, oid: u32, table: &Table) -> String {
         let Some((entry, horizon)) = self.entry(oid).zip(self.receipt_horizon(oid, table)) else {
             return "false".to_owned();
@@ -135,8 +147,8 @@ impl State {
         format!("({}{not_exempt})", horizon.later_rows_sql(table))
     }
 
-    /// Returns the time before which every committed row is processed. Returns `None` if that is unknown, as it is while a
-    /// table is pinned, or if no table has a receipt horizon.
+    /// Returns the time before which every committed row is processed. Returns `None` if that is
+    /// unknown, as it is while a table is pinned, or if no table has a receipt horizon.
     pub fn processed_until(&self) -> Option<Timestamp> {
         let entries = || self.registry.tables.values();
         let is_known =
@@ -144,7 +156,8 @@ impl State {
         if !is_known {
             return None;
         }
-        // The checkpoint is the stored progress of all tables that are not pinned. It has its time as text.
+        // The checkpoint is the stored progress of all tables that are not pinned. It has its time
+        // as text.
         let checkpoint_time = self.checkpoint.at.as_ref()?;
         time_micros(checkpoint_time.as_bytes()).map(Timestamp::from_micros)
     }
@@ -160,7 +173,8 @@ impl State {
         }
     }
 
-    /// Whether the relay stores receipts and could audit `table`, but the table has no valid receipt horizon.
+    /// Whether the relay stores receipts and could audit `table`, but the table has no valid
+    /// receipt horizon.
     pub fn lacks_receipt_horizon(&self, table: &Table) -> bool {
         let can_have_horizon = |(entry, period): (&TableEntry, ReceiptPeriod)| {
             entry.bind_receipt_horizon(period.horizon, table).is_some()
@@ -169,8 +183,8 @@ impl State {
             && self.receipt_horizon(table.oid, table).is_none()
     }
 
-    /// Returns the receipt horizon in the entry `oid`, if it is valid for the columns of `table`. The entry is that of `table`
-    /// itself, or of one of its parents or partitions.
+    /// Returns the receipt horizon in the entry `oid`, if it is valid for the columns of `table`.
+    /// The entry is that of `table` itself, or of one of its parents or partitions.
     pub fn receipt_horizon(&self, oid: u32, table: &Table) -> Option<ReceiptHorizon> {
         let entry = self.entry(oid)?;
         let stored = entry.horizon.as_ref()?;
@@ -182,10 +196,11 @@ impl State {
         is_valid.then_some(stored.horizon)
     }
 
-    /// Takes over the latest receipt horizons and all exemptions of the shards that this one replaces. If any of them lacks a
-    /// horizon, so does this shard.
+    /// Takes over the latest receipt horizons and all exemptions of the shards that this one
+    /// replaces. If any of them lacks a horizon, so does this shard.
     pub fn inherit_receipt_horizons(&mut self, old_shards: &[&Self]) {
-        // Collecting into an `Option` gives `None` if any shard has no period. The same applies to `old_horizons` below.
+        // Collecting into an `Option` gives `None` if any shard has no period. The same applies to
+        // `old_horizons` below.
         let periods: Option<Vec<_>> =
             old_shards.iter().map(|shard| shard.registry.receipts).collect();
         let horizon =
@@ -216,7 +231,8 @@ impl State {
         }
     }
 
-    /// Clears the transaction IDs and timelines of all horizons and exemptions, because they mean nothing in a restored dump.
+    /// Clears the transaction IDs and timelines of all horizons and exemptions, because they mean
+    /// nothing in a restored dump.
     pub(super) fn keep_only_horizon_times(&mut self) {
         let registry = self.registry_mut();
         let tables = registry.tables.values_mut().filter_map(|entry| entry.horizon.as_mut());
@@ -224,7 +240,8 @@ impl State {
             table.horizon.xid = 0;
         }
         for exemption in registry.tables.values_mut().flat_map(|entry| &mut entry.exemptions) {
-            // The lower bound consists of transaction IDs, so it becomes the default, which excludes no row.
+            // The lower bound consists of transaction IDs, so it becomes the default, which
+            // excludes no row.
             if let Some(lower_bound) = &mut exemption.after {
                 *lower_bound = Progress::default();
             }
@@ -240,9 +257,10 @@ impl State {
 }
 
 impl TableEntry {
-    /// Binds `horizon` to the table's current columns and row filter. Returns `None` if the table cannot be audited: it lacks
-    /// suitable columns, or it is polled by a status column (`mark`), where a row that another client has marked
-    /// counts as processed without having a receipt.
+    /// Binds `horizon` to the table's current columns and row filter. Returns `None` if the table
+    /// cannot be audited: it lacks suitable columns, or it is polled by a status column
+    /// (`mark`), where a row that another client has marked counts as processed without having
+    /// a receipt.
     pub(super) fn bind_receipt_horizon(
         &self,
         horizon: ReceiptHorizon,
@@ -257,17 +275,20 @@ impl TableEntry {
 }
 
 impl ReceiptHorizon {
-    /// Returns an SQL condition, never NULL, for the rows that follow this horizon by both `xmin` and creation time.
+    /// Returns an SQL condition, never NULL, for the rows that follow this horizon by both `xmin`
+    /// and creation time.
     pub fn later_rows_sql(self, table: &Table) -> String {
         let Some(created) = table.creation_time() else { return "false".to_owned() };
-        // `past_horizon_sql` tests that a row's `xmin` is at least `self.xid`. The `OR` disables that test for a horizon from another
-        // server, which can be ahead of this server's transaction IDs. Only the time applies then.
+        // `past_horizon_sql` tests that a row's `xmin` is at least `self.xid`. The `OR` disables
+        // that test for a horizon from another server, which can be ahead of this server's
+        // transaction IDs. Only the time applies then.
         let has_later_xmin = format!(
             "({} OR (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint < {}))",
             Progress { horizon: self.xid, ..Progress::default() }.past_horizon_sql(),
             self.xid
         );
-        // The column's value can be ahead of the real time of the insert, so `surely_after` adds a margin.
+        // The column's value can be ahead of the real time of the insert, so `surely_after` adds a
+        // margin.
         let time = literal(&created.surely_after(self.time).to_string());
         format!(
             "({0} IS NOT NULL AND {0} >= {time}::timestamptz AND {has_later_xmin})",

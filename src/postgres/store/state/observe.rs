@@ -1,12 +1,15 @@
-//! Reconciles the stored state with the current configuration, catalog and slot, without I/O. It pins every table whose rows
-//! may have been missed, before the relay's progress can advance past them.
+//! Reconciles the stored state with the current configuration, catalog and slot, without I/O. It
+//! pins every table whose rows may have been missed, before the relay's progress can advance past
+//! them.
 //!
 //! A table's entry in the registry remembers:
 //!
-//! - `fingerprint`: a summary of the catalog rows that put the table in the publication, or `None` if it is not covered;
+//! - `fingerprint`: a summary of the catalog rows that put the table in the publication, or `None`
+//!   if it is not covered;
 //! - `order` and `xid_column`: the columns by which reads sort rows and find new ones;
 //! - `filter` and `key`: the row filter, and the shard key that a shard's filter hashes;
-//! - `mark` and `leftovers`: the polled status column, and the rows that a status such as `failed` kept from being sent;
+//! - `mark` and `leftovers`: the polled status column, and the rows that a status such as `failed`
+//!   kept from being sent;
 //! - `horizon` and `exemptions`: which rows need a receipt.
 
 use std::sync::Arc;
@@ -26,7 +29,8 @@ const REASON_NOT_CONFIGURED: &str = "the relay ran without it in its configurati
 const REASON_MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
-    /// Returns the state of a new shard, which has processed nothing and waits for `reshard` to activate it.
+    /// Returns the state of a new shard, which has processed nothing and waits for `reshard` to
+    /// activate it.
     pub fn of_pending_shard(source: &PostgresConfig, catalog: &Catalog) -> Self {
         let mut state = Self::default();
         let entry = |table: &Table| {
@@ -39,11 +43,13 @@ impl State {
         state
     }
 
-    /// Registers new tables, removes dropped ones, and pins those that have changed or that this configuration does not read.
+    /// Registers new tables, removes dropped ones, and pins those that have changed or that this
+    /// configuration does not read.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
-        // `retire_table` remembers the OID and name of a dropped table. The audit accepts the receipts of an unknown table for any table,
-        // to allow for a rename and a restore, and must not do so with those of a dropped one.
+        // `retire_table` remembers the OID and name of a dropped table. The audit accepts the
+        // receipts of an unknown table for any table, to allow for a rename and a restore,
+        // and must not do so with those of a dropped one.
         for oid in &catalog.dropped {
             self.retire_table(*oid);
         }
@@ -54,8 +60,9 @@ impl State {
         }
         registry.publication.clone_from(&source.publication);
 
-        // A detached partition that is now an outbox table takes over its former parent's progress. That parent may have been dropped,
-        // so this must happen before the entries of dropped tables are removed.
+        // A detached partition that is now an outbox table takes over its former parent's progress.
+        // That parent may have been dropped, so this must happen before the entries of
+        // dropped tables are removed.
         for table in catalog.tables.values() {
             if self.entry(table.oid).is_none()
                 && let Some(entry) = self.entry_for_detached_partition(table)
@@ -73,8 +80,9 @@ impl State {
             self.edit_pin(oid, |pin| pin.predecessor = Some(predecessor));
         }
 
-        // A known table that is no longer configured may have become part of a configured one. Otherwise it is pinned.
-        // The poller's catalog has a replaced table in both lists while it drains that table.
+        // A known table that is no longer configured may have become part of a configured one.
+        // Otherwise it is pinned. The poller's catalog has a replaced table in both lists
+        // while it drains that table.
         for member in
             catalog.unconfigured.values().filter(|it| !catalog.tables.contains_key(&it.oid))
         {
@@ -92,7 +100,8 @@ impl State {
             if self.successor(catalog, oid).is_some() {
                 self.supersede(oid);
             }
-            // If the stored name is still configured but no longer leads to this OID, the table was renamed.
+            // If the stored name is still configured but no longer leads to this OID, the table was
+            // renamed.
             let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
             if is_renamed {
                 self.pin_renamed(oid);
@@ -102,8 +111,9 @@ impl State {
         }
     }
 
-    /// Moves the entry of `member`, which has become a partition or child of `root`, into that of `root`. The root is pinned, and
-    /// its backfill omits the rows that were already processed in `member`.
+    /// Moves the entry of `member`, which has become a partition or child of `root`, into that of
+    /// `root`. The root is pinned, and its backfill omits the rows that were already processed
+    /// in `member`.
     fn merge_into_root(&mut self, member: &Table, root: &Table) {
         self.edit_entry(member.oid, |entry| entry.number_conditions(member));
         let Some(TableEntry { pin, key, leftovers, exemptions, .. }) =
@@ -115,17 +125,20 @@ impl State {
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
         // The member keeps its own entry in two cases:
         //
-        // - Its shard key differs from the root's. This shard has then processed a different subset of its rows than it must now send.
-        // - It matches a table name or pattern in the stored state, so an instance with another configuration may still read it directly.
+        // - Its shard key differs from the root's. This shard has then processed a different subset
+        //   of its rows than it must now send.
+        // - It matches a table name or pattern in the stored state, so an instance with another
+        //   configuration may still read it directly.
         if !has_same_shard_key || self.registry.matches(&member.name) {
             return;
         }
 
-        // The root's pin takes over the member's progress, and the selections (SQL conditions on the rows) that limit the
-        // member's unfinished backfill.
+        // The root's pin takes over the member's progress, and the selections (SQL conditions on
+        // the rows) that limit the member's unfinished backfill.
         let Pin { repair, mut selections, mut inherited, .. } =
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, REASON_MERGED));
-        // This further selection excludes the rows that the member's unfinished backfill has already settled.
+        // This further selection excludes the rows that the member's unfinished backfill has
+        // already settled.
         selections.extend(self.selection_after_cursor(member));
         for selection in &mut selections {
             selection.move_to_root(member, root);
@@ -140,8 +153,9 @@ impl State {
             pin.inherited.extend(inherited);
         });
 
-        // The later receipt horizon applies to the merged table. If either table has none, the result has none.
-        // `bind_receipt_horizon` stores the root's columns and row filter with the horizon, so that a change of either invalidates it.
+        // The later receipt horizon applies to the merged table. If either table has none, the
+        // result has none. `bind_receipt_horizon` stores the root's columns and row filter
+        // with the horizon, so that a change of either invalidates it.
         let horizons =
             self.receipt_horizon(member.oid, root).zip(self.receipt_horizon(root.oid, root));
         self.edit_entry(root.oid, |entry| {
@@ -155,7 +169,8 @@ impl State {
         self.remove_table(member.oid);
     }
 
-    /// Adds the configured table names and patterns, so that the retention of other relays keeps the rows that this one needs.
+    /// Adds the configured table names and patterns, so that the retention of other relays keeps
+    /// the rows that this one needs.
     pub fn remember_configured_tables(&mut self, source: &PostgresConfig) {
         let registry = self.registry_mut();
         registry.names.extend(source.tables.iter().map(TableName::from));
@@ -174,8 +189,9 @@ impl State {
                 Some(Pin { grant_wait, ..Pin::new(Repair::Backfill, "it is new to the relay") })
             };
             let entry = TableEntry::new(table, Progress::default(), pin);
-            // If the relay stores receipts, the table gets the relay's receipt horizon. *Binding* stores the table's current columns and
-            // row filter with it, so that a change of either invalidates it.
+            // If the relay stores receipts, the table gets the relay's receipt horizon. *Binding*
+            // stores the table's current columns and row filter with it, so that a
+            // change of either invalidates it.
             let horizon = self
                 .registry
                 .receipts
@@ -186,11 +202,13 @@ impl State {
 
         let was_always_covered =
             table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
-        // A *cursor* is the order column's value up to which an unfinished backfill or pass of polling has read.
+        // A *cursor* is the order column's value up to which an unfinished backfill or pass of
+        // polling has read.
         let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
         let is_polled_by_xid = self.checkpoint.source == Source::Tables && entry.mark.is_none();
         if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_attnum()) {
-            // The existing rows have NULL in the new `xid` column, so polling would send later rows first.
+            // The existing rows have NULL in the new `xid` column, so polling would send later rows
+            // first.
             self.pin(table.oid, Repair::Backfill, "its transaction ID column changed");
         } else if may_have_cursor && entry.order != table.order_attnum() {
             // The cursor of an unfinished read refers to the old column, and pinning discards it.
@@ -220,8 +238,9 @@ impl State {
                 .key
                 .as_ref()
                 .is_none_or(|stored| key.is_some_and(|current| current.agrees_with(stored)));
-            // A table that has left the publication appears to have no filter, so the stored one is kept. It is also kept if the shard
-            // key has changed, because the new filter would assign rows to other shards.
+            // A table that has left the publication appears to have no filter, so the stored one is
+            // kept. It is also kept if the shard key has changed, because the new
+            // filter would assign rows to other shards.
             let is_filter_known = table.fingerprint.is_some() || table.filter.is_some();
             if is_key_compatible && is_filter_known {
                 entry.filter.clone_from(&table.filter);
@@ -230,17 +249,20 @@ impl State {
             }
             entry.bind_replacements(table);
         });
-        // This removes a receipt horizon that a change of the columns or the filter has invalidated.
+        // This removes a receipt horizon that a change of the columns or the filter has
+        // invalidated.
         if self.receipt_horizon(table.oid, table).is_none() {
             self.edit_entry(table.oid, |entry| entry.horizon = None);
         }
     }
 
-    /// Catches up with the slot's position, and pins all tables if this relay never confirmed that position. It also pins them if
-    /// the server `is_upgraded`, because `pg_upgrade` recreates slots.
+    /// Catches up with the slot's position, and pins all tables if this relay never confirmed that
+    /// position. It also pins them if the server `is_upgraded`, because `pg_upgrade` recreates
+    /// slots.
     ///
-    /// The relay either stores a position before it confirms it, or confirms a tagged position, so any other was set by another
-    /// client. A tag of 2 bytes instead of 1 also says that receipts were discarded, and that their rows still need an exemption.
+    /// The relay either stores a position before it confirms it, or confirms a tagged position, so
+    /// any other was set by another client. A tag of 2 bytes instead of 1 also says that
+    /// receipts were discarded, and that their rows still need an exemption.
     pub fn reconcile_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
         let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
         else {
@@ -252,11 +274,13 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
-            // After a backfill, the slot can stream the same rows again, in the overlap. If the old slot had sent only
-            // the older events of a key again, the newer ones will never follow, so this schedules a repeat of that backfill.
+            // After a backfill, the slot can stream the same rows again, in the overlap. If the old
+            // slot had sent only the older events of a key again, the newer ones will
+            // never follow, so this schedules a repeat of that backfill.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
-            // This flag is only for a slot that PostgreSQL invalidated and the relay itself replaced.
+            // This flag is only for a slot that PostgreSQL invalidated and the relay itself
+            // replaced.
             self.checkpoint.was_invalidated = false;
         }
 
@@ -264,13 +288,15 @@ impl State {
             && slot::lacks_receipts(confirmed)
             && !sabotage::active(Fault::IgnoreReceiptTag)
         {
-            // The tag does not say whose receipts were discarded, so exempt every row that the stored state still counts as unprocessed.
+            // The tag does not say whose receipts were discarded, so exempt every row that the
+            // stored state still counts as unprocessed.
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::WriteFailure, now));
         }
         self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
     }
 
-    /// Returns the OID, the old name and the new name of each configured table whose name differs from that in its entry.
+    /// Returns the OID, the old name and the new name of each configured table whose name differs
+    /// from that in its entry.
     pub fn renames(&self, catalog: &Catalog) -> Vec<(u32, TableName, TableName)> {
         let renamed = |table: &Table| {
             let entry = self.entry(table.oid).filter(|entry| entry.name != table.name)?;
@@ -279,14 +305,16 @@ impl State {
         catalog.tables.values().filter_map(|table| renamed(table)).collect()
     }
 
-    /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, and not restored from a dump,
-    /// whose transaction IDs may be another cluster's. The sabotage `TrustCopies` accepts restored progress too.
+    /// Whether stored progress can be used as it is. `is_original` says that it was written in this
+    /// database, and not restored from a dump, whose transaction IDs may be another cluster's.
+    /// The sabotage `TrustCopies` accepts restored progress too.
     pub fn is_trusted(is_original: bool) -> bool {
         is_original || sabotage::active(Fault::TrustCopies)
     }
 
-    /// Returns the part of the state that remains true in a logical copy of the database, such as a restored dump. Names, row
-    /// filters and status columns remain, but no OID, snapshot or position, so every table is pinned without progress.
+    /// Returns the part of the state that remains true in a logical copy of the database, such as a
+    /// restored dump. Names, row filters and status columns remain, but no OID, snapshot or
+    /// position, so every table is pinned without progress.
     pub fn for_logical_copy(&self, catalog: &Catalog) -> Self {
         let restored_entry = |table: &Table| {
             let known = self.registry.tables.values().find(|entry| entry.name == table.name);

@@ -1,8 +1,11 @@
-//! Decides what the relay does with each table: whether it reads it as usual, backfills it, holds it back or leaves its gap open.
+//! Decides what the relay does with each table: whether it reads it as usual, backfills it, holds
+//! it back or leaves its gap open.
 //!
-//! The tracker, the poller and the reports for operators all match on the [`TablePlan`] from [`State::plan_for`], so they cannot
-//! disagree. A plan depends only on the state, the configuration and the catalog. A session may still delay it for reasons that only
-//! the session knows, such as the backoff after a failed read, or the unsettled events of a [predecessor](super::replacement).
+//! The tracker, the poller and the reports for operators all match on the [`TablePlan`] from
+//! [`State::plan_for`], so they cannot disagree. A plan depends only on the state, the
+//! configuration and the catalog. A session may still delay it for reasons that only the session
+//! knows, such as the backoff after a failed read, or the unsettled events of a
+//! [predecessor](super::replacement).
 
 use super::observe::is_listed;
 use super::{BackfillExtent, Pin, Repair, Source, State, TableEntry};
@@ -12,7 +15,8 @@ use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
-/// What the relay does with one table. A table is *held* if the stream stops at its next row, so that the row cannot overtake a gap.
+/// What the relay does with one table. A table is *held* if the stream stops at its next row, so
+/// that the row cannot overtake a gap.
 #[derive(Debug)]
 pub enum TablePlan<'a> {
     /// The table is not pinned, and is streamed or polled as usual.
@@ -25,24 +29,29 @@ pub enum TablePlan<'a> {
     Backfill(&'a BackfillExtent),
     /// The table is held until an operator removes the obstacle, and is then backfilled.
     ///
-    /// The stream cannot skip new rows and leave them to the backfill: by then they may be deleted or have lost columns, and their commit
-    /// order is unknown. Nor can they be parked, because the slot would pass them, and the rows of the gap would be queued behind them.
+    /// The stream cannot skip new rows and leave them to the backfill: by then they may be deleted
+    /// or have lost columns, and their commit order is unknown. Nor can they be parked, because
+    /// the slot would pass them, and the rows of the gap would be queued behind them.
     Hold(BackfillObstacle),
-    /// The table keeps streaming, because an automatic backfill would be unsafe. The relay compares its unprocessed rows with the
-    /// streamed ones, and removes the pin if the slot has missed none.
+    /// The table keeps streaming, because an automatic backfill would be unsafe. The relay compares
+    /// its unprocessed rows with the streamed ones, and removes the pin if the slot has missed
+    /// none.
     Watch(BackfillObstacle),
-    /// The table keeps streaming, and stays pinned. The relay expects no backfill, and cannot compare its rows either.
+    /// The table keeps streaming, and stays pinned. The relay expects no backfill, and cannot
+    /// compare its rows either.
     StreamWithGap(BackfillObstacle),
-    /// The table was renamed to a name that is not configured while it had a gap. It is held, because its rows in the slot still carry
-    /// the configured `former_name`.
+    /// The table was renamed to a name that is not configured while it had a gap. It is held,
+    /// because its rows in the slot still carry the configured `former_name`.
     HoldRenamed { former_name: &'a TableName },
-    /// The table is no longer configured, but is polled to its end before the `successor` that has taken its name.
+    /// The table is no longer configured, but is polled to its end before the `successor` that has
+    /// taken its name.
     Drain { successor: &'a Table },
     /// The table is no longer configured, and is not read.
     Unconfigured,
 }
 
-/// Why the backfill of a table does not start. If there are several obstacles, the first in this order is reported.
+/// Why the backfill of a table does not start. If there are several obstacles, the first in this
+/// order is reported.
 #[derive(Debug)]
 pub enum BackfillObstacle {
     /// The publication does not cover the table.
@@ -51,14 +60,16 @@ pub enum BackfillObstacle {
     NoSelect,
     /// Events cannot be built from the table's current columns.
     Columns(Failure),
-    /// With `origin: none`, a backfill would send rows that the slot filters out, because only the WAL records a row's origin.
+    /// With `origin: none`, a backfill would send rows that the slot filters out, because only the
+    /// WAL records a row's origin.
     OriginFilter,
     /// Without an order column, a backfill would reorder events.
     NoOrderColumn,
 }
 
 impl State {
-    /// Returns what the relay does with `table`, which is one of the configured or unconfigured tables of `catalog`.
+    /// Returns what the relay does with `table`, which is one of the configured or unconfigured
+    /// tables of `catalog`.
     pub fn plan_for<'a>(
         &'a self,
         source: &PostgresConfig,
@@ -92,8 +103,9 @@ impl State {
             Some(_) => BackfillObstacle::of_unreadable(table),
         };
         if let Some(obstacle) = obstacle {
-            // Holding stops the whole stream, so it needs the prospect of a backfill that preserves the order. The origin filter and
-            // the privileges are considered only once the publication covers the table.
+            // Holding stops the whole stream, so it needs the prospect of a backfill that preserves
+            // the order. The origin filter and the privileges are considered only once
+            // the publication covers the table.
             let expects_backfill = match obstacle {
                 BackfillObstacle::Unpublished => has_order_column,
                 // The module `grant` decides whether the privilege can be expected.
@@ -133,8 +145,9 @@ impl State {
             return TablePlan::Unconfigured;
         };
 
-        // When a new table takes over the name, the renamed one is usually removed from the publication after its last insert.
-        // That changes its fingerprint, but the slot has missed no row.
+        // When a new table takes over the name, the renamed one is usually removed from the
+        // publication after its last insert. That changes its fingerprint, but the slot has
+        // missed no row.
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;

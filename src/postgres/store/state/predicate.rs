@@ -1,5 +1,6 @@
-//! Translates the stored state into SQL conditions on a table's rows, so that the sources, retention and all commands agree on
-//! which rows are processed. Each of these conditions narrows the one before it:
+//! Translates the stored state into SQL conditions on a table's rows, so that the sources,
+//! retention and all commands agree on which rows are processed. Each of these conditions narrows
+//! the one before it:
 //!
 //! | Method | Rows |
 //! |---|---|
@@ -8,14 +9,16 @@
 //! | [`State::unprocessed_sql`] | Without the processed ones |
 //! | [`State::pending_sql`] | Without those that an unfinished read has settled |
 //!
-//! A read is a backfill or a round, which visits the tables in OID order. Its cursor is the last settled row, by the table's order column.
+//! A read is a backfill or a round, which visits the tables in OID order. Its cursor is the last
+//! settled row, by the table's order column.
 //!
-//! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows
-//! are processed. A status column can be configured with the values `unsent`, for a new row, and `sent`. The entry's `leftovers` record the
-//! rows that were not sent because they had a third status, such as `failed`.
+//! If a table's entry has a `mark`, the table is polled by that status column, which then decides
+//! which rows are processed. A status column can be configured with the values `unsent`, for a new
+//! row, and `sent`. The entry's `leftovers` record the rows that were not sent because they had a
+//! third status, such as `failed`.
 //!
-//! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent` those that were written or updated since,
-//! and `Ordered` the rows with an order value.
+//! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent`
+//! those that were written or updated since, and `Ordered` the rows with an order value.
 
 use super::{
     BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
@@ -28,7 +31,8 @@ use crate::postgres::table::{OtherStatus, StatusColumn, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-/// An SQL expression for a row's `ctid` as a number of 48 bits: the block number, followed by 16 bits for the offset.
+/// An SQL expression for a row's `ctid` as a number of 48 bits: the block number, followed by 16
+/// bits for the offset.
 const CTID_NUMBER_SQL: &str =
     "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
 
@@ -49,29 +53,31 @@ impl State {
     /// Returns the row filter in terms of the table's current column names.
     fn current_filter(&self, table: &Table) -> Option<String> {
         let Some(entry) = self.entry(table.oid) else { return table.filter.clone() };
-        // A shard key tracks its own column, and PostgreSQL tracks those of a filter that is still published.
+        // A shard key tracks its own column, and PostgreSQL tracks those of a filter that is still
+        // published.
         if entry.key.is_some() || entry.filter == table.filter {
             return entry.filter.clone();
         }
         Some(entry.numbered(&entry.filter_selection()?, table).current_sql(table))
     }
 
-    /// Like [`State::row_filter_sql`], but true for every row if a migration has reassigned its names since `table` was described.
-    /// No index can serve this condition.
+    /// Like [`State::row_filter_sql`], but true for every row if a migration has reassigned its
+    /// names since `table` was described. No index can serve this condition.
     fn possible_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) OR {}", table.has_lost_names_sql(&filter)))
     }
 
-    /// Like [`State::row_filter_sql`], but false for every row if a migration has reassigned its names since `table` was described.
-    /// This keeps the relay from marking the rows of another.
+    /// Like [`State::row_filter_sql`], but false for every row if a migration has reassigned its
+    /// names since `table` was described. This keeps the relay from marking the rows of
+    /// another.
     pub fn certain_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) AND NOT {}", table.has_lost_names_sql(&filter)))
     }
 
-    /// Returns the condition for the rows that the relay no longer needs. It is never NULL. It is false for every row if the table's
-    /// name has come to refer to another table.
+    /// Returns the condition for the rows that the relay no longer needs. It is never NULL. It is
+    /// false for every row if the table's name has come to refer to another table.
     pub fn processed_sql(&self, table: &Table) -> Condition {
         let is_processed = match self.polled_status_column(table) {
             Some(status_column) => {
@@ -86,31 +92,35 @@ impl State {
         Condition::from_sql(format!("{} AND {is_processed}", table.has_same_oid_sql()))
     }
 
-    /// Returns the condition for the leftovers whose status has since been reset to the `unsent` value. They count as processed,
-    /// but were never sent. Returns `None` if no leftovers apply to the table.
+    /// Returns the condition for the leftovers whose status has since been reset to the `unsent`
+    /// value. They count as processed, but were never sent. Returns `None` if no leftovers
+    /// apply to the table.
     pub fn reset_rows_sql(&self, table: &Table) -> Option<String> {
         let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
         let conditions = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
         conditions.reduce(|all, next| format!("({all} OR {next})"))
     }
 
-    /// Whether [`State::reset_rows_sql`] is incomplete, because the leftovers have no usable record. A record can identify its rows by
-    /// the order column or the creation time, and no longer applies if the table has lost that column.
-    /// Until they are recorded, no row with the `unsent` status may be marked or deleted.
+    /// Whether [`State::reset_rows_sql`] is incomplete, because the leftovers have no usable
+    /// record. A record can identify its rows by the order column or the creation time, and no
+    /// longer applies if the table has lost that column. Until they are recorded, no row with
+    /// the `unsent` status may be marked or deleted.
     pub fn lacks_leftovers(&self, table: &Table) -> bool {
         let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
             return false;
         };
-        // Leftovers are possible only if the status column can have a third value, which `OtherStatus::of` tests. A streaming relay must
-        // record them, because the slot delivers only inserts, and so never sends a row that is updated to `unsent`.
+        // Leftovers are possible only if the status column can have a third value, which
+        // `OtherStatus::of` tests. A streaming relay must record them, because the slot
+        // delivers only inserts, and so never sends a row that is updated to `unsent`.
         self.checkpoint.source == Source::Slot
             && OtherStatus::of(table).is_some()
             && (entry.leftovers.is_empty()
                 || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
-    /// Returns the condition for the events that no selection has excluded. Where an outdated column name could skip rows permanently,
-    /// the SQL raises an error if that column has lost its name since `table` was described; see [`Table::require_names_sql`].
+    /// Returns the condition for the events that no selection has excluded. Where an outdated
+    /// column name could skip rows permanently, the SQL raises an error if that column has lost
+    /// its name since `table` was described; see [`Table::require_names_sql`].
     pub fn selected_sql(&self, table: &Table) -> Condition {
         let selected = self.unguarded_selected_sql(table);
         let has_selections = self.pin_of(table.oid).is_some_and(|pin| !pin.selections.is_empty());
@@ -127,8 +137,8 @@ impl State {
     fn unguarded_selected_sql(&self, table: &Table) -> Condition {
         let events = self.row_filter_sql(table);
         let Some(entry) = self.entry(table.oid) else { return Condition::from_sql(events) };
-        // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
-        // comment in an operator's condition.
+        // A selection applies only to the rows that the progress `scope` covers, so all later rows
+        // pass. The newline ends any `--` comment in an operator's condition.
         let term = |selection: &Selection| {
             let condition = entry.numbered(selection, table).current_sql(table);
             match &selection.scope {
@@ -148,8 +158,8 @@ impl State {
         self.unprocessed_among_sql(table, &self.selected_sql(table))
     }
 
-    /// Like [`State::unprocessed_sql`], for use within a new [`Selection`]. It omits the test that the columns still have their
-    /// current names, which would fail after a later rename.
+    /// Like [`State::unprocessed_sql`], for use within a new [`Selection`]. It omits the test that
+    /// the columns still have their current names, which would fail after a later rename.
     pub fn storable_unprocessed_sql(&self, table: &Table) -> Condition {
         self.unprocessed_among_sql(table, &self.unguarded_selected_sql(table))
     }
@@ -158,7 +168,8 @@ impl State {
         let is_unprocessed = self
             .polled_status_column(table)
             .map_or_else(|| self.beyond_progress_sql(table), StatusColumn::is_unmarked_sql);
-        // Avoid nested parentheses, because operators get to see this text: `recover` stores it, and error messages quote it.
+        // Avoid nested parentheses, because operators get to see this text: `recover` stores it,
+        // and error messages quote it.
         let unprocessed = format!("{is_unprocessed} AND {}", selected.without_parentheses());
         match self.processed_but_unmarked_sql(table) {
             Some(is_delivered) => {
@@ -168,14 +179,16 @@ impl State {
         }
     }
 
-    /// Returns the condition for the rows that are processed but not marked, because they were locked when the relay began to poll
-    /// by the status column. Returns `None` if there are none.
+    /// Returns the condition for the rows that are processed but not marked, because they were
+    /// locked when the relay began to poll by the status column. Returns `None` if there are
+    /// none.
     pub fn processed_but_unmarked_sql(&self, table: &Table) -> Option<String> {
         let entry = self
             .entry(table.oid)
             .filter(|entry| entry.mark.is_some() && !entry.unmarked.is_empty())?;
-        // `unmarked` has two values for each such row: a text that identifies it, such as its unique key, and a hash of its event.
-        // The identity is tested first, so that the server computes the expensive hash only for those rows.
+        // `unmarked` has two values for each such row: a text that identifies it, such as its
+        // unique key, and a hash of its event. The identity is tested first, so that the
+        // server computes the expensive hash only for those rows.
         Some(format!(
             "({} = ANY ({}) AND {} = ANY ({}))",
             table.row_identity_sql(),
@@ -185,22 +198,25 @@ impl State {
         ))
     }
 
-    /// Returns the condition for the rows that a backfill sends. These are the unprocessed rows and, if `target.repeats_keys` is
-    /// set, all later rows of their keys, so that each key ends on its newest event.
+    /// Returns the condition for the rows that a backfill sends. These are the unprocessed rows
+    /// and, if `target.repeats_keys` is set, all later rows of their keys, so that each key
+    /// ends on its newest event.
     pub fn backfill_rows_sql(&self, table: &Table, target: &BackfillExtent) -> String {
         let unprocessed = self.unprocessed_sql(table);
         if !target.repeats_keys {
             return unprocessed.to_string();
         }
-        // `hash` is an SQL expression for the hash of a row's ordering key. There is none if evaluating it could raise an error.
+        // `hash` is an SQL expression for the hash of a row's ordering key. There is none if
+        // evaluating it could raise an error.
         let (Some(order), Some((first, last)), Some(hash)) =
             (table.order_sql(), target.range, table.infallible_key_hash())
         else {
             return unprocessed.to_string();
         };
 
-        // The subquery builds a JSON object that maps each key to the order value of its first unprocessed row. A processed row is
-        // sent if its own order value is higher than that of its key in this object. Because of the `OR`, the server runs the subquery
+        // The subquery builds a JSON object that maps each key to the order value of its first
+        // unprocessed row. A processed row is sent if its own order value is higher than
+        // that of its key in this object. Because of the `OR`, the server runs the subquery
         // only once it meets a processed row.
         let key = format!("concat({hash})");
         format!(
@@ -213,11 +229,13 @@ impl State {
         )
     }
 
-    /// Returns the condition for the unprocessed events, without those that an unfinished round or backfill has settled.
+    /// Returns the condition for the unprocessed events, without those that an unfinished round or
+    /// backfill has settled.
     pub fn pending_sql(&self, table: &Table) -> Condition {
         let settled =
             self.settled_by_round_sql(table).or_else(|| self.settled_by_backfill_sql(table));
-        // The cursors do not apply to a table that is polled by its status column, which alone says what is left to send.
+        // The cursors do not apply to a table that is polled by its status column, which alone says
+        // what is left to send.
         match settled {
             Some(settled) if self.polled_status_column(table).is_none() => Condition::from_sql(
                 format!("{} AND ({settled}) IS NOT TRUE", self.unprocessed_sql(table)),
@@ -226,7 +244,8 @@ impl State {
         }
     }
 
-    /// If `failure` is about an undefined column, adds a fix that quotes the table's stored SQL conditions, which may use it.
+    /// If `failure` is about an undefined column, adds a fix that quotes the table's stored SQL
+    /// conditions, which may use it.
     pub fn with_undefined_column_fix(&self, oid: u32, failure: Failure) -> Failure {
         let Some(entry) = self.entry(oid) else { return failure };
         if !failure.is(SqlState::UNDEFINED_COLUMN) {
@@ -265,8 +284,9 @@ impl State {
         if fix.is_empty() { failure } else { failure.fix(fix) }
     }
 
-    /// Returns a selection that excludes the rows that the table's backfill has settled, or `None` without a valid cursor by the
-    /// order column. It tests `tableoid`, so it can be applied to a table of which this one has become a partition.
+    /// Returns a selection that excludes the rows that the table's backfill has settled, or `None`
+    /// without a valid cursor by the order column. It tests `tableoid`, so it can be applied to
+    /// a table of which this one has become a partition.
     pub(super) fn selection_after_cursor(&self, table: &Table) -> Option<Selection> {
         // The cursor is valid only if the table still has the order column that its entry records.
         let entry = self.entry(table.oid).filter(|it| it.order == table.order_attnum())?;
@@ -283,10 +303,12 @@ impl State {
         Some(Selection::new(table, condition, Some(scope)))
     }
 
-    /// Returns the condition for the rows that the table's progress does not cover. It is never NULL.
+    /// Returns the condition for the rows that the table's progress does not cover. It is never
+    /// NULL.
     fn beyond_progress_sql(&self, table: &Table) -> String {
         let own = self.progress(table.oid).unprocessed_sql(table);
-        // A partition that used to be a table of its own has its own progress, which the pin has inherited.
+        // A partition that used to be a table of its own has its own progress, which the pin has
+        // inherited.
         let case = |InheritedProgress { members, progress }: &InheritedProgress| {
             format!(
                 "WHEN tableoid = ANY (ARRAY{members:?}::oid[]) THEN {} ",
@@ -298,26 +320,30 @@ impl State {
         if cases.is_empty() { own } else { format!("(CASE {cases}ELSE {own} END)") }
     }
 
-    /// Returns the condition for the rows that the unfinished round has settled, or `None` if it has not read this table.
+    /// Returns the condition for the rows that the unfinished round has settled, or `None` if it
+    /// has not read this table.
     fn settled_by_round_sql(&self, table: &Table) -> Option<String> {
         let RoundCursor { to: snapshot, oid: cursor_oid, after } =
             self.checkpoint.round.as_ref()?;
         let (xid, order) = table.xid_and_order_sql()?;
         let is_visible = format!("pg_visible_in_snapshot({xid}, '{snapshot}')");
         match after {
-            // The round is within this table. Of the rows that its snapshot sees, it has settled those up to the order value `after`.
+            // The round is within this table. Of the rows that its snapshot sees, it has settled
+            // those up to the order value `after`.
             Some(after) if table.oid == *cursor_oid => {
                 Some(format!("{is_visible} AND ({order} > {after}) IS NOT TRUE"))
             }
             _ => {
-                // The round reads tables in OID order, so it has finished those up to the cursor, but may have left out a pinned one.
+                // The round reads tables in OID order, so it has finished those up to the cursor,
+                // but may have left out a pinned one.
                 let is_complete = table.oid <= *cursor_oid && self.entry(table.oid)?.pin.is_none();
                 is_complete.then_some(is_visible)
             }
         }
     }
 
-    /// Returns the condition for the rows that the table's backfill has settled: its earlier phases, and this one up to the cursor.
+    /// Returns the condition for the rows that the table's backfill has settled: its earlier
+    /// phases, and this one up to the cursor.
     fn settled_by_backfill_sql(&self, table: &Table) -> Option<String> {
         let BackfillCursor { phase, after, .. } =
             self.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid)?;
@@ -339,7 +365,8 @@ impl State {
 }
 
 impl BackfillExtent {
-    /// Returns an SQL condition for the rows within the extent. Rows without an order value are in it if `has_unordered` is set.
+    /// Returns an SQL condition for the rows within the extent. Rows without an order value are in
+    /// it if `has_unordered` is set.
     pub fn rows_sql(&self, table: &Table) -> String {
         let order = BackfillPhase::Ordered.sort_key_sql(table, self);
         let empty_range = (1, 0);
@@ -349,8 +376,9 @@ impl BackfillExtent {
 }
 
 impl BackfillPhase {
-    /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two phases divide the rows without an
-    /// order value by whether their `xmin` precedes the extent's progress horizon.
+    /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two
+    /// phases divide the rows without an order value by whether their `xmin` precedes the
+    /// extent's progress horizon.
     pub fn rows_sql(self, table: &Table, target: &BackfillExtent) -> String {
         let order = table.order_sql().unwrap_or("NULL".to_owned());
         match self {
@@ -367,8 +395,9 @@ impl BackfillPhase {
         match self {
             Self::Stable => CTID_NUMBER_SQL.to_owned(),
             Self::Recent => {
-                // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits. `xmin` is measured as its distance from the
-                // horizon, so that a wraparound of the transaction IDs does not disturb the order.
+                // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits. `xmin`
+                // is measured as its distance from the horizon, so that a
+                // wraparound of the transaction IDs does not disturb the order.
                 format!(
                     "({}::numeric * {} + {CTID_NUMBER_SQL})",
                     target.progress.xmin_distance_sql(),

@@ -1,5 +1,5 @@
-//! Defines the registry: the part of a relay's state that has one entry per table, and rarely changes. It is stored as JSON in
-//! `pgoutbox.relay`, so the field names must not change.
+//! Defines the registry: the part of a relay's state that has one entry per table, and rarely
+//! changes. It is stored as JSON in `pgoutbox.relay`, so the field names must not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,16 +13,18 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table};
 use crate::primitives::sabotage::{self, Fault};
 
-/// The reason of a pin with [`Pin::is_rename_only`]. Earlier releases recognize such a pin by this text, so it must not change.
+/// The reason of a pin with [`Pin::is_rename_only`]. Earlier releases recognize such a pin by this
+/// text, so it must not change.
 pub(super) const REASON_RENAMED: &str = "it was renamed while the relay ran";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
     pub publication: String,
-    /// The table names of every configuration since the last `init --prune`. They accumulate, because the instances of a relay
-    /// have different configurations during a rollout.
+    /// The table names of every configuration since the last `init --prune`. They accumulate,
+    /// because the instances of a relay have different configurations during a rollout.
     pub names: BTreeSet<TableName>,
-    /// The table patterns of those configurations, each as regular expressions for the schema and for the table.
+    /// The table patterns of those configurations, each as regular expressions for the schema and
+    /// for the table.
     pub patterns: BTreeSet<(String, String)>,
     /// The logical message prefixes that were last streamed.
     pub prefixes: Vec<String>,
@@ -34,10 +36,12 @@ pub struct Registry {
     /// The period in which the relay has stored receipts, or `None` while no row needs one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptPeriod>,
-    /// The OIDs and names of the tables that were dropped, or removed with `init --prune`, until their receipts have expired.
+    /// The OIDs and names of the tables that were dropped, or removed with `init --prune`, until
+    /// their receipts have expired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<u32, String>,
-    /// Whether the relay is configured or a trial, and its sinks. It is `None` if an earlier release wrote the registry last.
+    /// Whether the relay is configured or a trial, and its sinks. It is `None` if an earlier
+    /// release wrote the registry last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
 }
@@ -68,9 +72,11 @@ pub struct ReplacedSet {
 /// What the relay has recorded about one outbox table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TableEntry {
-    /// The name under which the table's events are parked. It is outdated after a rename, until the next session starts.
+    /// The name under which the table's events are parked. It is outdated after a rename, until
+    /// the next session starts.
     pub name: TableName,
-    /// The rows that are processed in this table. Unless it is pinned, those of the shared progress are processed as well.
+    /// The rows that are processed in this table. Unless it is pinned, those of the shared
+    /// progress are processed as well.
     pub progress: Progress,
     #[serde(
         default,
@@ -78,18 +84,23 @@ pub struct TableEntry {
         skip_serializing_if = "Option::is_none"
     )]
     pub pin: Option<Pin>,
-    /// A summary of the catalog rows that put the table in the publication, or `None` if the publication does not cover the table.
-    /// If the summary changes, the slot may have omitted rows.
+    /// A summary of the catalog rows that put the table in the publication, or `None` if the
+    /// publication does not cover the table. If the summary changes, the slot may have omitted
+    /// rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The `attnum` of the order column, if there is one. Stored order values refer to this column.
+    /// The `attnum` of the order column, if there is one. Stored order values refer to this
+    /// column.
     pub order: Option<i16>,
-    /// The `attnum` of the `xid` column, or 0 if there is none. It is `None` if an earlier release wrote the entry.
+    /// The `attnum` of the `xid` column, or 0 if there is none. It is `None` if an earlier release
+    /// wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
-    /// This table's partitions whose own names match a configured pattern. If such a partition is detached, it becomes an outbox table of
-    /// its own, and this list tells which of its rows were already processed through the parent. That requires proof that it was attached
-    /// during each read. Only polling checks this, so the list is cleared when another kind of read advances `progress`.
+    /// This table's partitions whose own names match a configured pattern. If such a partition is
+    /// detached, it becomes an outbox table of its own, and this list tells which of its rows
+    /// were already processed through the parent. That requires proof that it was attached
+    /// during each read. Only polling checks this, so the list is cleared when another kind of
+    /// read advances `progress`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
     /// If this table is a detached partition, the OID and name of its former parent.
@@ -98,39 +109,47 @@ pub struct TableEntry {
     /// Whether another table has taken this one's name, and no longer waits for this one's rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superseded: bool,
-    /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
+    /// The SQL condition for the rows that are this relay's events. It still applies after the
+    /// publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// The `attnum` of each column that `filter` names. It is `None` if an earlier release stored the filter.
+    /// The `attnum` of each column that `filter` names. It is `None` if an earlier release stored
+    /// the filter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter_columns: Option<BTreeMap<String, i16>>,
-    /// If `filter` is a shard's predicate, the column and hash function that it uses. The recorded key is kept even if the table
-    /// or the configuration now assigns rows to shards differently, so that such a change can be detected.
+    /// If `filter` is a shard's predicate, the column and hash function that it uses. The recorded
+    /// key is kept even if the table or the configuration now assigns rows to shards
+    /// differently, so that such a change can be detected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<ShardKey>,
-    /// The status column by which the table is polled. If this is set, it decides which rows are processed, not `progress`.
+    /// The status column by which the table is polled. If this is set, it decides which rows are
+    /// processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<StatusColumn>,
-    /// The value of [`State::caught_up_xid`](super::State::caught_up_xid) while `mark` is set. It is `None` if an earlier release wrote
-    /// the entry.
+    /// The value of [`State::caught_up_xid`](super::State::caught_up_xid) while `mark` is set. It
+    /// is `None` if an earlier release wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caught_up_xid: Option<u64>,
-    /// When a relay switches to polling by the status column, it marks the rows that it has already processed. These are the rows that
-    /// it could not mark because they were locked. They are not sent again.
-    /// Each pair is the text that identifies the row, and a hash of its event.
+    /// When a relay switches to polling by the status column, it marks the rows that it has
+    /// already processed. These are the rows that it could not mark because they were locked.
+    /// They are not sent again. Each pair is the text that identifies the row, and a hash of
+    /// its event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked: Vec<(String, String)>,
-    /// What is needed to repeat the table's latest backfill. The slot may still stream some of the backfilled rows. If it sends an old row
-    /// but lacks the later rows of its key, consumers receive the old event last, and only a repeat corrects that. The record is kept for
+    /// What is needed to repeat the table's latest backfill. The slot may still stream some of the
+    /// backfilled rows. If it sends an old row but lacks the later rows of its key, consumers
+    /// receive the old event last, and only a repeat corrects that. The record is kept for
     /// as long as this can happen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_gap: Option<Box<ClosedGap>>,
-    /// How many times `recover` has requested the table's processed rows again, or `None` if it never has. Sinks put the count into their
-    /// deduplication IDs, so that receivers do not discard those rows as duplicates.
+    /// How many times `recover` has requested the table's processed rows again, or `None` if it
+    /// never has. Sinks put the count into their deduplication IDs, so that receivers do not
+    /// discard those rows as duplicates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
-    /// Records of the *leftovers*: rows that were not sent because their status column had a value such as `failed`, rather than the
-    /// configured value for unsent rows. The progress has passed them. So if one is later reset to unsent, it looks like a delivered row
+    /// Records of the *leftovers*: rows that were not sent because their status column had a value
+    /// such as `failed`, rather than the configured value for unsent rows. The progress has
+    /// passed them. So if one is later reset to unsent, it looks like a delivered row
     /// that only awaits marking. These records keep it from being marked or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
@@ -140,7 +159,8 @@ pub struct TableEntry {
     /// The rows that need no receipt because theirs was lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exemptions: Vec<Exemption>,
-    /// The names that the columns have had, and which of them the configuration means. It is empty if an earlier release wrote the entry.
+    /// The names that the columns have had, and which of them the configuration means. It is empty
+    /// if an earlier release wrote the entry.
     #[serde(default, with = "shared_history", skip_serializing_if = "ColumnHistory::is_empty")]
     pub columns: Arc<ColumnHistory>,
 }
@@ -151,29 +171,33 @@ pub struct Pin {
     pub repair: Repair,
     /// The text that tells operators why the table is pinned.
     pub reason: String,
-    /// Whether the table is pinned only because it was renamed to a name that is not configured. Unlike every other cause, that does
-    /// not imply a gap in the slot.
+    /// Whether the table is pinned only because it was renamed to a name that is not configured.
+    /// Unlike every other cause, that does not imply a gap in the slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rename_only: bool,
     /// The error message and the fix, if the last read failed.
     pub error: Option<(String, String)>,
     /// The conditions that limit the backfill. A row must pass all of them.
     pub selections: Vec<Selection>,
-    /// The extent of the backfill. It is `None` until that has been measured, and the backfill cannot start before.
+    /// The extent of the backfill. It is `None` until that has been measured, and the backfill
+    /// cannot start before.
     pub target: Option<BackfillExtent>,
-    /// The progress of the former outbox tables that have become partitions or children of this one. For their rows, it applies
-    /// instead of this table's progress.
+    /// The progress of the former outbox tables that have become partitions or children of this
+    /// one. For their rows, it applies instead of this table's progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<InheritedProgress>,
-    /// Is set while the stream may wait for the `SELECT` privilege on a new table that matches a pattern.
+    /// Is set while the stream may wait for the `SELECT` privilege on a new table that matches a
+    /// pattern.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grant_wait: Option<GrantWait>,
-    /// The OID of the table whose name this new table has taken, and whose events must be settled before this one is read.
+    /// The OID of the table whose name this new table has taken, and whose events must be settled
+    /// before this one is read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<u32>,
 }
 
-/// Maps a partition's OID to the progress at which it left its parent, or to `None` while the parent's progress holds for it.
+/// Maps a partition's OID to the progress at which it left its parent, or to `None` while the
+/// parent's progress holds for it.
 pub type Partitions = BTreeMap<u32, Option<Progress>>;
 
 /// The progress of a table that has become a partition or child of another.
@@ -184,7 +208,8 @@ pub struct InheritedProgress {
     pub progress: Progress,
 }
 
-/// The kind of read that removes a pin. If a table is pinned for several reasons, the latest variant in this order applies.
+/// The kind of read that removes a pin. If a table is pinned for several reasons, the latest
+/// variant in this order applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Repair {
@@ -196,16 +221,18 @@ pub enum Repair {
     Requested,
 }
 
-/// Limits a backfill to the rows that an operator has chosen, or that an interrupted read had not reached.
+/// Limits a backfill to the rows that an operator has chosen, or that an interrupted read had not
+/// reached.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Selection {
     /// An SQL condition for the rows to send.
     pub condition: String,
-    /// The `attnum` that each column name in the condition had when it was written. Earlier releases did not store this.
+    /// The `attnum` that each column name in the condition had when it was written. Earlier
+    /// releases did not store this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub columns: Option<BTreeMap<String, i16>>,
-    /// The rows to which the condition applies. Rows that were written after this progress are sent whether or not they meet the condition.
-    /// With `None`, it applies to all rows.
+    /// The rows to which the condition applies. Rows that were written after this progress are
+    /// sent whether or not they meet the condition. With `None`, it applies to all rows.
     pub scope: Option<Progress>,
 }
 
@@ -214,13 +241,15 @@ pub struct Selection {
 pub struct BackfillExtent {
     /// The progress that the table will have once the backfill is settled.
     pub progress: Progress,
-    /// The lowest and highest value of the order column among the rows to send, or `None` if none of them has one.
+    /// The lowest and highest value of the order column among the rows to send, or `None` if none
+    /// of them has one.
     pub range: Option<(i64, i64)>,
     /// Whether some rows to send have no order value.
     pub has_unordered: bool,
-    /// Whether each row is followed by all later rows of its key, even processed ones. This is needed if some rows have no `xid`,
-    /// because such a row is dated by its `xmin`. An update then makes a processed row look new, and if it were sent alone,
-    /// consumers would receive that old event last.
+    /// Whether each row is followed by all later rows of its key, even processed ones. This is
+    /// needed if some rows have no `xid`, because such a row is dated by its `xmin`. An update
+    /// then makes a processed row look new, and if it were sent alone, consumers would receive
+    /// that old event last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats_keys: bool,
     /// Every transaction that can have inserted a row within `range` has an ID below this one.
@@ -228,7 +257,8 @@ pub struct BackfillExtent {
     /// The number of rows to send, only for reporting progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
-    /// The leftovers that the backfill's survey has found. They move to [`TableEntry::leftovers`] when the extent is stored.
+    /// The leftovers that the backfill's survey has found. They move to [`TableEntry::leftovers`]
+    /// when the extent is stored.
     #[serde(skip)]
     pub leftovers: Option<Leftovers>,
 }
@@ -236,7 +266,8 @@ pub struct BackfillExtent {
 impl Registry {
     /// Whether some configuration of the relay reads a table of this name.
     pub fn matches(&self, name: &TableName) -> bool {
-        // An invalid pattern matches everything. That is the safe choice, because retention keeps the rows that this relay may still read.
+        // An invalid pattern matches everything. That is the safe choice, because retention keeps
+        // the rows that this relay may still read.
         let is_match = |pattern: &str, text: &str| {
             Regex::new(pattern).map_or(true, |regex| regex.is_match(text))
         };
@@ -309,8 +340,9 @@ impl Pin {
 }
 
 impl BackfillExtent {
-    /// Returns the first and last order value that the backfill reads. Later rows are left to the regular streaming or polling,
-    /// which has them in commit order. The sabotage removes the upper bound.
+    /// Returns the first and last order value that the backfill reads. Later rows are left to the
+    /// regular streaming or polling, which has them in commit order. The sabotage removes the
+    /// upper bound.
     pub fn bounds(&self) -> Option<(i64, i64)> {
         let is_unbounded = sabotage::active(Fault::UnboundedBackfill);
         self.range.map(|(first, last)| (first, if is_unbounded { i64::MAX } else { last }))
@@ -321,7 +353,8 @@ impl BackfillExtent {
     }
 }
 
-/// Reads a table's pin, and restores [`Pin::is_rename_only`], which earlier releases omit when they write the registry.
+/// Reads a table's pin, and restores [`Pin::is_rename_only`], which earlier releases omit when they
+/// write the registry.
 fn deserialize_pin<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Pin>, D::Error> {
@@ -334,7 +367,8 @@ fn deserialize_pin<'de, D: serde::Deserializer<'de>>(
     Ok(pin)
 }
 
-/// Stores a column history as if it were not shared. Entries share it with the catalog, because the registry is copied often.
+/// Stores a column history as if it were not shared. Entries share it with the catalog, because the
+/// registry is copied often.
 mod shared_history {
     use super::{Arc, ColumnHistory, Deserialize, Serialize};
 

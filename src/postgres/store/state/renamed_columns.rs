@@ -1,8 +1,10 @@
-//! Keeps a stored SQL condition, such as a row filter or that of `init --existing-where`, on the columns for which it was written.
+//! Keeps a stored SQL condition, such as a row filter or that of `init --existing-where`, on the
+//! columns for which it was written.
 //!
-//! A [`Selection`] stores the number (`attnum`) of each column that it names. An operator's SQL cannot be rewritten without parsing it,
-//! so after a rename it is wrapped in a subquery that supplies the original names. If the meaning is in doubt, the condition fails,
-//! because a wrong guess would exclude rows from a backfill.
+//! A [`Selection`] stores the number (`attnum`) of each column that it names. An operator's SQL
+//! cannot be rewritten without parsing it, so after a rename it is wrapped in a subquery that
+//! supplies the original names. If the meaning is in doubt, the condition fails, because a wrong
+//! guess would exclude rows from a backfill.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +27,12 @@ impl TableEntry {
         Some(Selection { condition, columns: self.filter_columns.clone(), scope: None })
     }
 
-    /// Returns `selection`, one of this entry's conditions, with the number of each column that it names.
+    /// Returns `selection`, one of this entry's conditions, with the number of each column that it
+    /// names.
     ///
-    /// Earlier releases stored no numbers and evaluated the condition by name, so a name means the column that had it when the entry's
-    /// history was last updated. If another column has taken the name since, it maps to [`UNKNOWN_COLUMN`].
+    /// Earlier releases stored no numbers and evaluated the condition by name, so a name means the
+    /// column that had it when the entry's history was last updated. If another column has
+    /// taken the name since, it maps to [`UNKNOWN_COLUMN`].
     pub(super) fn numbered(&self, selection: &Selection, table: &Table) -> Selection {
         let mut columns = selection.original_columns(table);
         if selection.columns.is_none() && !self.has_doubted_reused_names() {
@@ -45,14 +49,16 @@ impl TableEntry {
         Selection { columns: Some(columns), ..selection.clone() }
     }
 
-    /// Whether the entry is known to come from a release that stopped reading if several columns had had a name in a condition.
-    /// Its history may then give that name to a replacement column that is unconfirmed and still empty, so it cannot identify the column.
+    /// Whether the entry is known to come from a release that stopped reading if several columns
+    /// had had a name in a condition. Its history may then give that name to a replacement
+    /// column that is unconfirmed and still empty, so it cannot identify the column.
     fn has_doubted_reused_names(&self) -> bool {
         let error = self.pin.as_ref().and_then(|pin| pin.error.as_ref());
         error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED))
     }
 
-    /// Stores the column numbers of the conditions that lack them. This must precede any update of the entry's history.
+    /// Stores the column numbers of the conditions that lack them. This must precede any update of
+    /// the entry's history.
     pub(super) fn number_conditions(&mut self, table: &Table) {
         let recorded = self.clone();
         if let Some(filter) = recorded.filter_selection() {
@@ -64,13 +70,15 @@ impl TableEntry {
         }
     }
 
-    /// Finds the filter's columns in a restored table. A restore renumbers them, so only the table's history can identify them.
+    /// Finds the filter's columns in a restored table. A restore renumbers them, so only the
+    /// table's history can identify them.
     pub(super) fn renumber_filter(&mut self, table: &Table) {
         self.filter_columns = None;
         self.filter_columns = self.filter_selection().map(|filter| filter.original_columns(table));
     }
 
-    /// Binds the stored conditions to the accepted replacements of their columns, so that they follow those through later renames.
+    /// Binds the stored conditions to the accepted replacements of their columns, so that they
+    /// follow those through later renames.
     pub(super) fn bind_replacements(&mut self, table: &Table) {
         if let Some(mut filter) = self.filter_selection() {
             filter.bind_replacements(table);
@@ -88,7 +96,8 @@ impl Selection {
         Self { columns: Some(table.columns_mentioned_in(&condition)), condition, scope }
     }
 
-    /// Transfers the selection from `member` to its parent `root`, whose columns have the same names but may have other numbers.
+    /// Transfers the selection from `member` to its parent `root`, whose columns have the same
+    /// names but may have other numbers.
     pub(super) fn move_to_root(&mut self, member: &Table, root: &Table) {
         let mut columns = self.original_columns(member);
         for number in columns.values_mut() {
@@ -111,7 +120,8 @@ impl Selection {
         }
     }
 
-    /// Returns the name whose column the operator must confirm, if that is why the server has reported the error `message`.
+    /// Returns the name whose column the operator must confirm, if that is why the server has
+    /// reported the error `message`.
     pub(super) fn unconfirmed_name(&self, message: &str) -> Option<String> {
         let names: Vec<String> = if let Some(columns) = &self.columns {
             columns.keys().cloned().collect()
@@ -142,7 +152,8 @@ impl Selection {
                 None => !self.accepts_replacement(table, &name),
             };
             if is_in_doubt && table.has_column(&name) {
-                // The server would silently read the other column. This makes it report an undefined one, as if the name were free.
+                // The server would silently read the other column. This makes it report an
+                // undefined one, as if the name were free.
                 let note =
                     if table.column_name(number).is_some() { "renamed" } else { NOTE_REPLACED };
                 return escape_identifier(&placeholder(&name, note));
@@ -155,8 +166,9 @@ impl Selection {
         format!("(SELECT ({condition}\n) FROM (SELECT {}) AS former_names)", aliases.join(", "))
     }
 
-    /// Whether the column that is now called `name` may stand in for a dropped one. The operator must confirm that, except for the
-    /// event ID, and for the selection of all rows with an order value, which applies to any order column.
+    /// Whether the column that is now called `name` may stand in for a dropped one. The operator
+    /// must confirm that, except for the event ID, and for the selection of all rows with an
+    /// order value, which applies to any order column.
     fn accepts_replacement(&self, table: &Table, name: &str) -> bool {
         let confirmed = table.resolver.history().confirmed_column(name);
         let is_confirmed = confirmed.is_some() && confirmed == table.column_number(name);
@@ -165,14 +177,15 @@ impl Selection {
         is_confirmed || name == table.id_column || selects_ordered_rows
     }
 
-    /// Returns the column that each name meant. If no numbers are stored, the table's history identifies the names that only one
-    /// column has ever had.
+    /// Returns the column that each name meant. If no numbers are stored, the table's history
+    /// identifies the names that only one column has ever had.
     fn original_columns(&self, table: &Table) -> BTreeMap<String, i16> {
         if let Some(columns) = &self.columns {
             return columns.clone();
         }
         let history = table.resolver.history();
-        // Include the names of dropped columns, so that a column which takes one later needs confirmation.
+        // Include the names of dropped columns, so that a column which takes one later needs
+        // confirmation.
         let mentioned = history.all_names().filter(|name| mentions(&self.condition, name));
         let mut columns: BTreeMap<String, i16> =
             mentioned.map(|name| (name.to_owned(), UNKNOWN_COLUMN)).collect();
@@ -191,7 +204,8 @@ impl Selection {
     }
 }
 
-/// Returns the name of a column that does not exist, by which the server's error tells what has happened to `name`.
+/// Returns the name of a column that does not exist, by which the server's error tells what has
+/// happened to `name`.
 fn placeholder(name: &str, note: &str) -> String {
     let mut name = name.to_owned();
     while name.len() > MAX_PLACEHOLDER_NAME_BYTES {
@@ -200,8 +214,9 @@ fn placeholder(name: &str, note: &str) -> String {
     format!("{name} ({note})")
 }
 
-/// Whether the condition may have a subquery on the table, or on one of its partitions or children, whose names are not known here.
-/// In such a subquery, a former name would silently refer to the outer row.
+/// Whether the condition may have a subquery on the table, or on one of its partitions or children,
+/// whose names are not known here. In such a subquery, a former name would silently refer to the
+/// outer row.
 fn may_query_own_table(condition: &str, table: &Table) -> bool {
     let has_subquery = mentions(condition, "select") && mentions(condition, "from");
     let has_children = table.member_oids.len() > 1;

@@ -1,8 +1,10 @@
 //! Decides when a completed backfill must be repeated, so that every key ends on its newest event.
 //!
-//! After a backfill, the slot may stream some of the same rows again. Within this overlap, the relay suppresses the duplicates that it remembers, but any other one *rewinds* its key: consumers receive an old event last. This
-//! is harmless if the slot then sends the rest of the key. The rest can be missing if the slot is lost, or if there was a
-//! *publication gap*, a period in which the publication did not cover the table. The backfill is then repeated.
+//! After a backfill, the slot may stream some of the same rows again. Within this overlap, the
+//! relay suppresses the duplicates that it remembers, but any other one *rewinds* its key:
+//! consumers receive an old event last. This is harmless if the slot then sends the rest of the
+//! key. The rest can be missing if the slot is lost, or if there was a *publication gap*, a period
+//! in which the publication did not cover the table. The backfill is then repeated.
 //!
 //! A backfill closes a gap, so its record is a [`ClosedGap`]. The record goes through these stages:
 //!
@@ -31,21 +33,25 @@ const REPEAT_REASON: &str = "the slot sent only some of its rows again after its
 /// The record of a table's latest backfill, which has what is needed to repeat it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ClosedGap {
-    /// The progress from which a repeat starts. At first, this is the table's progress before the backfill.
+    /// The progress from which a repeat starts. At first, this is the table's progress before the
+    /// backfill.
     pub progress: Progress,
-    /// The pin that caused the backfill. Its `selections` are the SQL conditions that limited the rows to send.
+    /// The pin that caused the backfill. Its `selections` are the SQL conditions that limited the
+    /// rows to send.
     pub pin: Pin,
-    /// The transaction that ended a publication gap by publishing the table again, or `None` if there was no such gap.
+    /// The transaction that ended a publication gap by publishing the table again, or `None` if
+    /// there was no such gap.
     pub closed_by: Option<u64>,
     pub stage: GapStage,
-    /// Whether the backfill began within the overlap of an earlier backfill. If so, even a remembered duplicate can rewind its key.
-    /// The earlier overlap may already have rewound that key, and the relay suppresses no further duplicate of a rewound key, because
+    /// Whether the backfill began within the overlap of an earlier backfill. If so, even a
+    /// remembered duplicate can rewind its key. The earlier overlap may already have rewound
+    /// that key, and the relay suppresses no further duplicate of a rewound key, because
     /// the key's newer events must follow the old one.
     pub is_nested: bool,
 }
 
-/// How close a backfill is to being repeated, in ascending order. A streamed row that raises the stage is not sent until the
-/// new stage is stored.
+/// How close a backfill is to being repeated, in ascending order. A streamed row that raises the
+/// stage is not sent until the new stage is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapStage {
@@ -66,8 +72,8 @@ impl ClosedGap {
 }
 
 impl State {
-    /// Returns the table's latest backfill if it may still have to be repeated: one of its keys is rewound, or the slot may yet
-    /// send a row from before a publication gap.
+    /// Returns the table's latest backfill if it may still have to be repeated: one of its keys is
+    /// rewound, or the slot may yet send a row from before a publication gap.
     pub fn backfill_that_may_repeat(&self, oid: u32) -> Option<&ClosedGap> {
         let gap = self.entry(oid)?.closed_gap.as_deref()?;
         if self.checkpoint.source != Source::Slot {
@@ -78,19 +84,22 @@ impl State {
         (is_rewound || overlaps_publication_gap).then_some(gap)
     }
 
-    /// Records the start of the table's backfill. `now` is a snapshot that was taken after `table` was read from the catalog.
+    /// Records the start of the table's backfill. `now` is a snapshot that was taken after `table`
+    /// was read from the catalog.
     pub fn record_backfill_start(&mut self, table: &Table, now: &PgSnapshot) {
         let Some(entry) = self.entry(table.oid) else { return };
         let is_polled_by_status_column = entry.mark.is_some();
-        // A repeat goes back to an earlier progress and restores the order of the rows. That is impossible if a status column defines
-        // what is processed, or if the table has no identity or serial column to sort by.
+        // A repeat goes back to an earlier progress and restores the order of the rows. That is
+        // impossible if a status column defines what is processed, or if the table has no
+        // identity or serial column to sort by.
         if is_polled_by_status_column || table.order_column.is_none() {
             return;
         }
         let (Some(pin), Source::Slot) = (&entry.pin, self.checkpoint.source) else { return };
 
-        // These transactions wrote the catalog rows that put the table in the publication. If one of them committed after the table's
-        // stored progress, the table may have been unpublished until then, so the latest such transaction ended a publication gap.
+        // These transactions wrote the catalog rows that put the table in the publication. If one
+        // of them committed after the table's stored progress, the table may have been
+        // unpublished until then, so the latest such transaction ended a publication gap.
         let coverage_xids = table.coverage_xids.iter().map(|xid| now.widen_xid(*xid));
         let closed_by =
             coverage_xids.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
@@ -121,10 +130,12 @@ impl State {
         self.edit_entry(table.oid, |entry| entry.closed_gap = Some(gap.into()));
     }
 
-    /// Records that the table's backfill is queued ahead of a parked event, which may be older than the backfilled rows.
+    /// Records that the table's backfill is queued ahead of a parked event, which may be older than
+    /// the backfilled rows.
     ///
-    /// That rewinds the event's key, just as if the slot had sent the event after the backfill. If the slot is lost before it
-    /// has sent the rest of the key, the backfill must therefore be repeated.
+    /// That rewinds the event's key, just as if the slot had sent the event after the backfill. If
+    /// the slot is lost before it has sent the rest of the key, the backfill must therefore be
+    /// repeated.
     pub fn note_overtaken_event(&mut self, oid: u32) {
         self.edit_entry(oid, |entry| {
             if let Some(gap) = &mut entry.closed_gap
@@ -135,8 +146,8 @@ impl State {
         });
     }
 
-    /// Records that the slot was lost, replaced or advanced. It will not complete the keys that it has rewound, so their
-    /// backfills must be repeated.
+    /// Records that the slot was lost, replaced or advanced. It will not complete the keys that it
+    /// has rewound, so their backfills must be repeated.
     pub(super) fn interrupt_overlap(&mut self) {
         let streamed = self.checkpoint.progress.clone();
         let gaps = self.registry_mut().tables.values_mut().filter_map(|it| it.closed_gap.as_mut());
@@ -145,19 +156,21 @@ impl State {
                 continue;
             }
             gap.stage = GapStage::MustRepeat;
-            // The repeat can omit what the slot has streamed, unless the stream had not passed the publication gap yet.
+            // The repeat can omit what the slot has streamed, unless the stream had not passed the
+            // publication gap yet.
             if gap.closed_by.is_none_or(|xid| streamed.snapshot.sees(xid)) {
                 gap.progress = gap.progress.max(&streamed);
             }
         }
     }
 
-    /// Ends the overlap, because the slot has sent all that the backfills have read, or is being dropped. Each table whose backfill
-    /// must be repeated is pinned at its earlier progress.
+    /// Ends the overlap, because the slot has sent all that the backfills have read, or is being
+    /// dropped. Each table whose backfill must be repeated is pinned at its earlier progress.
     pub fn end_overlap(&mut self) {
         let has_slot = self.checkpoint.source == Source::Slot;
-        // Without a slot, every record ends. With a slot, only those in an overlap do, and a table that has meanwhile been pinned
-        // again keeps its record, so that its next backfill can extend it.
+        // Without a slot, every record ends. With a slot, only those in an overlap do, and a table
+        // that has meanwhile been pinned again keeps its record, so that its next backfill
+        // can extend it.
         let entries =
             self.registry.tables.iter().filter(|(_, entry)| entry.pin.is_none() || !has_slot);
         let gaps = entries.filter_map(|(oid, entry)| Some((*oid, entry.closed_gap.as_deref()?)));
@@ -169,8 +182,10 @@ impl State {
         for (oid, gap) in ended {
             if gap.stage == GapStage::MustRepeat {
                 self.pin(oid, gap.pin.repair, REPEAT_REASON);
-                // The repeat reuses the selections of the original backfill, but they must not exclude rows that were committed since.
-                // A selection applies only to the rows that the progress `scope` covers, so cap that at the current progress.
+                // The repeat reuses the selections of the original backfill, but they must not
+                // exclude rows that were committed since. A selection applies only
+                // to the rows that the progress `scope` covers, so cap that at the current
+                // progress.
                 let processed = self.progress(oid);
                 let scoped = |selection: &Selection| {
                     let scope = selection.scope.as_ref().unwrap_or(&processed).min(&processed);
@@ -183,9 +198,11 @@ impl State {
                 });
             }
 
-            // After a publication gap, the record is kept, because a server crash can move the slot back into the overlap. A table's first
-            // backfill, which starts from an empty snapshot, is an exception. Every newly published table seems to have had a publication
-            // gap, so with thousands of new tables, such as one per tenant, the records would bloat the state.
+            // After a publication gap, the record is kept, because a server crash can move the slot
+            // back into the overlap. A table's first backfill, which starts from an
+            // empty snapshot, is an exception. Every newly published table seems to have had a
+            // publication gap, so with thousands of new tables, such as one per tenant,
+            // the records would bloat the state.
             let is_first_backfill = gap.progress.snapshot.is_empty();
             let keeps_record = has_slot && gap.closed_by.is_some() && !is_first_backfill;
             let kept = keeps_record.then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());

@@ -1,4 +1,5 @@
-//! Says how far the relay has caught up with the migrations that replace a table's columns, and warns of new ones.
+//! Says how far the relay has caught up with the migrations that replace a table's columns, and
+//! warns of new ones.
 
 use tracing::warn;
 
@@ -6,14 +7,16 @@ use super::{Repair, State, TableEntry};
 use crate::postgres::table::{Catalog, Progress, Table};
 
 impl State {
-    /// Returns the `xmax` of a snapshot that sees none of the rows which the next read of `table` will find. A migration that the relay
-    /// noticed at a lower transaction ID cannot have dropped the values of those rows.
+    /// Returns the `xmax` of a snapshot that sees none of the rows which the next read of `table`
+    /// will find. A migration that the relay noticed at a lower transaction ID cannot have
+    /// dropped the values of those rows.
     pub fn caught_up_xid(&self, table: &Table) -> u64 {
         let Some(entry) = self.entry(table.oid) else { return 0 };
         if self.polled_status_column(table).is_some() {
             return entry.caught_up_xid.unwrap_or(0);
         }
-        // A backfill also reads the rows without a usable `xid`. No snapshot covers those, so only the progress horizon bounds their age.
+        // A backfill also reads the rows without a usable `xid`. No snapshot covers those, so only
+        // the progress horizon bounds their age.
         let is_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
         let reads_by_xid = table.xid_column.is_some() && !is_backfill;
         let start_of = |progress: &Progress| {
@@ -25,7 +28,8 @@ impl State {
             .fold(start_of(&self.progress(table.oid)), u64::min)
     }
 
-    /// Logs the replaced and dropped columns that `catalog` reveals, and that this state has yet to record.
+    /// Logs the replaced and dropped columns that `catalog` reveals, and that this state has yet to
+    /// record.
     pub fn warn_of_column_migrations(&self, catalog: &Catalog) {
         for table in catalog.tables.values() {
             let Some(entry) = self.entry(table.oid) else { continue };
@@ -40,8 +44,9 @@ impl State {
 }
 
 impl TableEntry {
-    /// Sets `caught_up_xid` if an earlier release wrote the entry. `last_round_xmax` is from the snapshot of that release's last complete round of
-    /// polling, which has read every table that is not pinned.
+    /// Sets `caught_up_xid` if an earlier release wrote the entry. `last_round_xmax` is from the
+    /// snapshot of that release's last complete round of polling, which has read every table
+    /// that is not pinned.
     pub(super) fn initialize_caught_up_xid(&mut self, last_round_xmax: u64) {
         let caught_up_xid = if self.pin.is_some() { 0 } else { last_round_xmax };
         self.caught_up_xid.get_or_insert(caught_up_xid);

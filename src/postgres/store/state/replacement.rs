@@ -1,11 +1,14 @@
-//! Decides what happens to a table that a migration has renamed aside, and whose name another table, its *successor*, has taken.
+//! Decides what happens to a table that a migration has renamed aside, and whose name another
+//! table, its *successor*, has taken.
 //!
-//! A polling relay *drains* the replaced table: it sends the remaining rows before it reads the successor. Afterwards the table is
-//! *superseded*, and is not read again, because its rows would follow newer events of their keys. It is superseded at once if a slot
-//! delivers its rows, or if an earlier version of pgoutbox has already read the successor.
+//! A polling relay *drains* the replaced table: it sends the remaining rows before it reads the
+//! successor. Afterwards the table is *superseded*, and is not read again, because its rows would
+//! follow newer events of their keys. It is superseded at once if a slot delivers its rows, or if
+//! an earlier version of pgoutbox has already read the successor.
 //!
-//! The successor's pin also names the replaced table as its *predecessor*. That makes the successor wait where no drain is needed: for the
-//! events in the slot (`source::progress::successors`), or for a polled table that is configured under its new name too.
+//! The successor's pin also names the replaced table as its *predecessor*. That makes the successor
+//! wait where no drain is needed: for the events in the slot (`source::progress::successors`), or
+//! for a polled table that is configured under its new name too.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +22,9 @@ impl State {
         self.pin_of(oid)?.predecessor
     }
 
-    /// Maps the OID of each table that has no entry yet to that of the table whose name it has taken, if any. A table that has become its
-    /// partition does not count, because the backfill reads both in order.
+    /// Maps the OID of each table that has no entry yet to that of the table whose name it has
+    /// taken, if any. A table that has become its partition does not count, because the
+    /// backfill reads both in order.
     pub(super) fn find_predecessors(&self, catalog: &Catalog) -> BTreeMap<u32, u32> {
         let predecessor = |table: &Table| {
             let (oid, _) = self.registry.tables.iter().rfind(|(oid, entry)| {
@@ -51,8 +55,8 @@ impl State {
         is_unread.then_some(successor)
     }
 
-    /// Returns the configured table that has taken the stored name of the table `oid`. A table that has become a partition has no
-    /// successor, because its rows are read through its parent.
+    /// Returns the configured table that has taken the stored name of the table `oid`. A table that
+    /// has become a partition has no successor, because its rows are read through its parent.
     pub(super) fn successor<'a>(&self, catalog: &'a Catalog, oid: u32) -> Option<&'a Table> {
         let name = &self.entry(oid)?.name;
         if catalog.tables.values().any(|table| table.member_oids.contains(&oid)) {
@@ -61,10 +65,12 @@ impl State {
         catalog.tables.values().find(|table| table.name == *name).map(AsRef::as_ref)
     }
 
-    /// Pins a replaced table until the poller reads it. Its cursors stay valid, so a restart does not repeat the settled rows.
+    /// Pins a replaced table until the poller reads it. Its cursors stay valid, so a restart does
+    /// not repeat the settled rows.
     pub(super) fn pin_for_drain(&mut self, oid: u32) {
         if self.pin_of(oid).is_none() {
-            // `pin` discards the table's cursors, so the cursor of the unfinished polling pass is saved and restored.
+            // `pin` discards the table's cursors, so the cursor of the unfinished polling pass is
+            // saved and restored.
             let round = self.checkpoint.round.clone();
             self.pin(oid, Repair::Poll, "another table has taken its name");
             self.checkpoint.round = round;

@@ -1,8 +1,9 @@
-//! Applies random transitions to a [`State`], and checks against a simple model that each table's progress covers exactly
-//! the transactions whose rows were read.
+//! Applies random transitions to a [`State`], and checks against a simple model that each table's
+//! progress covers exactly the transactions whose rows were read.
 //!
-//! The state starts as that of a streaming relay (`Source::Slot`), with no pins and nothing read. `Source::Tables` means that it polls.
-//! One transaction commits in each step, and every read reaches up to the present.
+//! The state starts as that of a streaming relay (`Source::Slot`), with no pins and nothing read.
+//! `Source::Tables` means that it polls. One transaction commits in each step, and every read
+//! reaches up to the present.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -17,7 +18,8 @@ const TABLE_COUNT: u32 = 3;
 struct Model {
     /// The rows of all transactions before this ID have been read.
     read_before: u64,
-    /// Whether later rows were missed, so that `read_before` does not advance with the other tables.
+    /// Whether later rows were missed, so that `read_before` does not advance with the other
+    /// tables.
     has_gap: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Words the problems that a migration can cause for a configured column. A fix that names actual columns has the table's complete
-//! `former_columns` setting, so that an operator can paste it and needs only one reload. One with the placeholder `NEW` shows only its entry.
+//! Words the problems that a migration can cause for a configured column. A fix that names actual
+//! columns has the table's complete `former_columns` setting, so that an operator can paste it and
+//! needs only one reload. One with the placeholder `NEW` shows only its entry.
 
 use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
@@ -18,14 +19,17 @@ pub(super) enum ColumnProblem<'a> {
     Dropped { successor: Option<&'a str> },
     /// The row is older than the column. `predecessor` is the row's column that may have its value.
     NotInRow { predecessor: Option<&'a str> },
-    /// The table has never had the column. `predecessor` is a column that the configuration used before.
+    /// The table has never had the column. `predecessor` is a column that the configuration used
+    /// before.
     Unknown { predecessor: Option<&'a str> },
     /// The name has passed to another column, and the previous one is called `other_name`.
-    /// `swapped_with` is the configured name that means the name's new column, and that no column has any more.
+    /// `swapped_with` is the configured name that means the name's new column, and that no column
+    /// has any more.
     Ambiguous { other_name: &'a str, swapped_with: Option<&'a str> },
 }
 
-/// Describes the first of `problems`, and proposes a setting that resolves all of them. Returns `None` if there are none.
+/// Describes the first of `problems`, and proposes a setting that resolves all of them. Returns
+/// `None` if there are none.
 pub(super) fn hold(
     config: &TableConfig,
     problems: &[(&UsedName, ColumnProblem<'_>)],
@@ -114,7 +118,8 @@ fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>)
         ColumnProblem::NotInRow { predecessor } | ColumnProblem::Unknown { predecessor } => {
             proposal.insert(end_of_chain(proposal, name).to_owned(), predecessor.map(str::to_owned))
         }
-        // The entry `name: name` is left from an earlier swap. Only a changed entry decides, so it is removed.
+        // The entry `name: name` is left from an earlier swap. Only a changed entry decides, so it
+        // is removed.
         ColumnProblem::Ambiguous { .. } if proposal.get(name) == Some(&own_name) => {
             proposal.remove(name)
         }
@@ -122,7 +127,8 @@ fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>)
     };
 }
 
-/// Returns `name` and its predecessors. With `{c: b, b: a}`, those of `c` are `b` and `a`. A cycle is cut off.
+/// Returns `name` and its predecessors. With `{c: b, b: a}`, those of `c` are `b` and `a`. A cycle
+/// is cut off.
 pub(super) fn chain<'a>(
     former_columns: &'a FormerColumns,
     name: &'a str,
@@ -135,7 +141,8 @@ fn end_of_chain<'a>(former_columns: &'a FormerColumns, name: &'a str) -> &'a str
     chain(former_columns, name).last().unwrap_or(name)
 }
 
-/// Whether `former_columns` accepts NULL for the rows that have neither `name` nor any of its predecessors.
+/// Whether `former_columns` accepts NULL for the rows that have neither `name` nor any of its
+/// predecessors.
 pub(super) fn accepts_null(former_columns: &FormerColumns, name: &str) -> bool {
     former_columns.get(end_of_chain(former_columns, name)) == Some(&None)
 }
@@ -152,7 +159,8 @@ pub(super) fn blanks(config: &TableConfig, column: &Replacement<'_>, names: &[&s
     .fix(format!("fill in `{name}` in those rows; or to send them with {blank}, {apply}{warning}"))
 }
 
-/// Describes rows whose key in the column `key` differs from that in the old column. The fix accepts the columns `names`.
+/// Describes rows whose key in the column `key` differs from that in the old column. The fix
+/// accepts the columns `names`.
 pub(super) fn changed_key(config: &TableConfig, key: &str, names: &[&str]) -> Failure {
     let table = TableName::from(config);
     let apply = accept_rows(config, names);
@@ -164,7 +172,8 @@ pub(super) fn changed_key(config: &TableConfig, key: &str, names: &[&str]) -> Fa
     ))
 }
 
-/// Announces that the column `name` replaces another. `holding` describes the column if its blanks wait.
+/// Announces that the column `name` replaces another. `holding` describes the column if its blanks
+/// wait.
 pub(super) fn replaced_column(
     config: &TableConfig,
     name: &str,
@@ -229,7 +238,8 @@ pub(super) fn accept_rows(config: &TableConfig, names: &[&str]) -> String {
     apply_setting(config, &proposal)
 }
 
-/// Describes a streamed row that fills only the `old` key column. `proposal` declares the predecessor of each new key column.
+/// Describes a streamed row that fills only the `old` key column. `proposal` declares the
+/// predecessor of each new key column.
 pub(super) fn unfilled_key(
     config: &TableConfig,
     new: &str,
@@ -264,7 +274,8 @@ pub(super) fn different_key(config: &TableConfig, new: &str, old: &str) -> Colum
     }
 }
 
-/// Describes a configured name that has passed to a replacement, while its previous column remains as `other_name`.
+/// Describes a configured name that has passed to a replacement, while its previous column remains
+/// as `other_name`.
 pub(super) fn displaced_column(config: &TableConfig, name: &str, other_name: &str) -> Failure {
     let mut proposal = config.former_columns.clone();
     proposal.insert(name.to_owned(), Some(name.to_owned()));

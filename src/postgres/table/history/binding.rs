@@ -23,9 +23,11 @@ pub struct ColumnResolver {
     config: TableConfig,
     current: CurrentColumns,
     used: Vec<UsedName>,
-    /// Whether the configuration includes the table through a pattern, so that other tables share its settings.
+    /// Whether the configuration includes the table through a pattern, so that other tables share
+    /// its settings.
     matches_pattern: bool,
-    /// Whether a route has `expand_payload`, which puts the configured name of the payload column into its messages.
+    /// Whether a route has `expand_payload`, which puts the configured name of the payload column
+    /// into its messages.
     expands_payload: bool,
     /// The history, including the observation of `current`.
     history: Arc<ColumnHistory>,
@@ -100,7 +102,8 @@ impl ColumnResolver {
         number.and_then(|it| self.current.name_of(it)).unwrap_or(name)
     }
 
-    /// Whether a configured name that `earlier` knew has passed to another column, or its column was renamed or dropped.
+    /// Whether a configured name that `earlier` knew has passed to another column, or its column
+    /// was renamed or dropped.
     pub fn has_changed_since(&self, earlier: &Self) -> bool {
         let shares_history = |name: &String| self.history.uses.contains_key(name);
         earlier.history.uses.iter().filter(|(name, _)| shares_history(name)).any(
@@ -111,7 +114,8 @@ impl ColumnResolver {
         )
     }
 
-    /// Whether a row with these columns shows no sign of a migration that this resolver does not know, other than added columns.
+    /// Whether a row with these columns shows no sign of a migration that this resolver does not
+    /// know, other than added columns.
     pub fn is_current_for(&self, columns: &[Column]) -> bool {
         let mut row = columns.iter().peekable();
         let has_all_columns = self.current.by_number.iter().all(|(number, column)| {
@@ -179,7 +183,8 @@ impl ColumnResolver {
         warnings
     }
 
-    /// Returns today's name of the column that lost a configured name to a replacement, unless `former_columns` has an entry for that.
+    /// Returns today's name of the column that lost a configured name to a replacement, unless
+    /// `former_columns` has an entry for that.
     fn unconfirmed_displacement(&self, used: &UsedName) -> Option<&str> {
         if !used.purpose.affects_events() || self.config.former_columns.contains_key(&used.name) {
             return None;
@@ -189,7 +194,8 @@ impl ColumnResolver {
         self.current.name_of(*old)
     }
 
-    /// Returns the known values, other than NULL, that the column has in a row which does not fill it.
+    /// Returns the known values, other than NULL, that the column has in a row which does not fill
+    /// it.
     fn known_defaults(&self, number: i16) -> Vec<&str> {
         let initial =
             self.current.fast_defaults.get(&number).or(self.history.initial_defaults.get(&number));
@@ -205,7 +211,8 @@ impl ColumnResolver {
         }
     }
 
-    /// Returns the binding of each name in `self.used`, or `None` where the row has no value for it.
+    /// Returns the binding of each name in `self.used`, or `None` where the row has no value for
+    /// it.
     fn bind_all(&self, row: &NumberedRow<'_>) -> Vec<Option<Binding>> {
         let bind = |used: &UsedName| match self.find(row, used) {
             Some(index) => Some(Binding::Column(index)),
@@ -226,7 +233,8 @@ impl ColumnResolver {
         let name = used.name.as_str();
         let former_columns = &self.config.former_columns;
         if let Some(number) = self.history.uses.get(name) {
-            // The column has its configured name in this row. If it has been renamed since, today's name is as good.
+            // The column has its configured name in this row. If it has been renamed since, today's
+            // name is as good.
             let is_renamed = self.current.number_of(name).is_none();
             let is_expected = |it: &&str| {
                 *it == name || (is_renamed && self.current.name_of(*number) == Some(it))
@@ -244,8 +252,9 @@ impl ColumnResolver {
             .or_else(|| self.find_by_default_name(row, used))
     }
 
-    /// Returns `name`, its predecessors in `former_columns`, and its successors there. The setting applies in both directions, so that
-    /// it works before and after the configuration gets the new name.
+    /// Returns `name`, its predecessors in `former_columns`, and its successors there. The setting
+    /// applies in both directions, so that it works before and after the configuration gets the
+    /// new name.
     fn related_names<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let former_columns = &self.config.former_columns;
         let successors = former_columns
@@ -255,7 +264,8 @@ impl ColumnResolver {
         advice::chain(former_columns, name).chain(successors)
     }
 
-    /// Finds a column whose number is uncertain, but that is either the column for `name` or a predecessor or successor of it.
+    /// Finds a column whose number is uncertain, but that is either the column for `name` or a
+    /// predecessor or successor of it.
     fn find_among_related_columns(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
         let related: Vec<i16> =
             self.related_names(name).filter_map(|it| self.history.ever_used_column(it)).collect();
@@ -264,8 +274,9 @@ impl ColumnResolver {
         })
     }
 
-    /// Finds a role under a default name, such as `type` in a row from before `event_type` was added. The relay must have used `type`
-    /// at some time, unless the row is older than the history.
+    /// Finds a role under a default name, such as `type` in a row from before `event_type` was
+    /// added. The relay must have used `type` at some time, unless the row is older than the
+    /// history.
     fn find_by_default_name(&self, row: &NumberedRow<'_>, used: &UsedName) -> Option<usize> {
         let number = *self.history.uses.get(&used.name)?;
         let predates_column =
@@ -282,12 +293,14 @@ impl ColumnResolver {
 
     /// Returns the index of the row's column for `name`, according to the history alone.
     ///
-    /// The column that had the name when the row was written wins: after `big_id` has become `id`, older rows still use the old `id`.
-    /// However, if `big_id` was itself configured, it already had the value in those rows, and wins.
+    /// The column that had the name when the row was written wins: after `big_id` has become `id`,
+    /// older rows still use the old `id`. However, if `big_id` was itself configured, it
+    /// already had the value in those rows, and wins.
     fn follow(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
         let by_name = row.index_of_name(name);
         let Some(number) = self.history.ever_used_column(name) else { return by_name };
-        // A row from before a rename has the value under the name that was configured then, even if a swap has moved that name since.
+        // A row from before a rename has the value under the name that was configured then, even if
+        // a swap has moved that name since.
         let by_name = by_name.or_else(|| {
             row.names.iter().position(|it| self.history.ever_used_column(it) == Some(number))
         });
@@ -305,7 +318,8 @@ impl ColumnResolver {
     ) -> Vec<(&'a UsedName, ColumnProblem<'a>)> {
         let mut proposed = Vec::new();
 
-        // The names are visited in the order of their columns, so that several replaced columns are paired up in order.
+        // The names are visited in the order of their columns, so that several replaced columns are
+        // paired up in order.
         let mut in_event: Vec<_> =
             self.used.iter().zip(bound).filter(|(used, _)| used.purpose.affects_events()).collect();
         in_event.sort_by_key(|(used, _)| self.history.uses.get(&used.name));
@@ -354,15 +368,17 @@ impl ColumnResolver {
         problems
     }
 
-    /// Handles a name that has never had a column in this table. That is usually an optional header, or a typo that prevents the start.
-    /// However, a relay can run while one tenant lacks the key column, and that tenant's events must not be sent without a key.
+    /// Handles a name that has never had a column in this table. That is usually an optional
+    /// header, or a typo that prevents the start. However, a relay can run while one tenant
+    /// lacks the key column, and that tenant's events must not be sent without a key.
     fn unknown_name_problem<'a>(
         &self,
         row: &NumberedRow<'a>,
         bound: &[Option<Binding>],
         used: &UsedName,
     ) -> Option<ColumnProblem<'a>> {
-        // Routing reads a role without its mapped column from a column that has the role's own name.
+        // Routing reads a role without its mapped column from a column that has the role's own
+        // name.
         let has_fallback = used.role.is_some_and(|role| row.index_of_name(role.name()).is_some());
         if !self.matches_pattern || used.purpose != Purpose::OrderingKey || has_fallback {
             return None;
@@ -372,11 +388,14 @@ impl ColumnResolver {
         Some(ColumnProblem::Unknown { predecessor: predecessors.first().copied() })
     }
 
-    /// Guesses which of the row's columns the `missing` one has replaced, with those of its type first. Any guess holds the row.
-    /// A column qualifies if events once used it, no longer do, and it has been dropped. There are two exceptions:
+    /// Guesses which of the row's columns the `missing` one has replaced, with those of its type
+    /// first. Any guess holds the row. A column qualifies if events once used it, no longer do,
+    /// and it has been dropped. There are two exceptions:
     ///
-    /// - If the value is essential, as the key is, the old column may still exist, because NULL is rarely the right answer.
-    /// - If the column is a replacement, a dropped one may be an intermediate step that was never used.
+    /// - If the value is essential, as the key is, the old column may still exist, because NULL is
+    ///   rarely the right answer.
+    /// - If the column is a replacement, a dropped one may be an intermediate step that was never
+    ///   used.
     fn possible_predecessors<'a>(
         &self,
         row: &NumberedRow<'a>,
@@ -410,8 +429,9 @@ impl ColumnResolver {
         found.into_iter().map(|(.., name)| name).collect()
     }
 
-    /// Returns the unused columns that may have replaced the `dropped` one, with those of its type first. They were added along with
-    /// the drop or later. For an essential value or a key, those that were added before it qualify too.
+    /// Returns the unused columns that may have replaced the `dropped` one, with those of its type
+    /// first. They were added along with the drop or later. For an essential value or a key,
+    /// those that were added before it qualify too.
     fn possible_successors(&self, dropped: i16, is_essential: bool) -> impl Iterator<Item = &str> {
         let numbers = || self.current.by_number.keys().copied();
         let drop = self.history.dropped.get(&dropped);
@@ -428,8 +448,9 @@ impl ColumnResolver {
         found.into_iter().filter_map(|number| self.current.name_of(number))
     }
 
-    /// Returns the configured name that the ambiguous `name` seems to have been swapped with, if its column `old` was renamed again
-    /// afterwards. A fix that decided only `name` would bind both names to one column.
+    /// Returns the configured name that the ambiguous `name` seems to have been swapped with, if
+    /// its column `old` was renamed again afterwards. A fix that decided only `name` would bind
+    /// both names to one column.
     fn swapped_name(&self, name: &str, old: i16) -> Option<&str> {
         let new = self.current.number_of(name).filter(|new| *new != old)?;
         let other = self.used.iter().find(|other| {
@@ -439,12 +460,14 @@ impl ColumnResolver {
         })?;
         let may_be_swap = self.history.has_had_name(old, &other.name)
             || self.current.type_of(old) == self.current.type_of(new);
-        // If the name of `old` means another column, its entry in `former_columns` is needed for its own ambiguity.
+        // If the name of `old` means another column, its entry in `former_columns` is needed for
+        // its own ambiguity.
         let is_free = self.history.uses.get(self.current.name_of(old)?).is_none_or(|it| *it == old);
         (may_be_swap && is_free).then_some(other.name.as_str())
     }
 
-    /// If `name` could mean either its column `number` or another one, returns the other name of that column.
+    /// If `name` could mean either its column `number` or another one, returns the other name of
+    /// that column.
     fn competing_name<'a>(
         &'a self,
         row: &NumberedRow<'a>,
@@ -455,7 +478,8 @@ impl ColumnResolver {
             return self.current.name_of(number);
         }
 
-        // The relay has not seen a swap that was reverted while it was down, but a row from that time has two names transposed.
+        // The relay has not seen a swap that was reverted while it was down, but a row from that
+        // time has two names transposed.
         let is_decided = self.config.former_columns.contains_key(name);
         if is_decided
             || self.current.has_children
@@ -470,7 +494,8 @@ impl ColumnResolver {
         let has_same_names = row.names.iter().all(|it| today.names.contains(it));
         let is_transposed =
             has_same_names && today.index_of_number(other) == row.index_of_name(name);
-        // Dropping a column and adding it again can also transpose two names, but puts one of them after a dropped column.
+        // Dropping a column and adding it again can also transpose two names, but puts one of them
+        // after a dropped column.
         let may_be_replacement = (1..number.max(other)).any(|it| !self.current.contains(it));
         let is_unseen_swap =
             is_transposed && !may_be_replacement && !self.history.has_had_name(other, name);
@@ -478,8 +503,9 @@ impl ColumnResolver {
             .then_some(*name_in_row)
     }
 
-    /// Returns distinct names for the row's columns. A column that supplies a configured name is called like the column that
-    /// supplies it today. Any other gets its own current name if that is still free.
+    /// Returns distinct names for the row's columns. A column that supplies a configured name is
+    /// called like the column that supplies it today. Any other gets its own current name if
+    /// that is still free.
     fn todays_names(&self, row: &NumberedRow<'_>, bound: &[Option<Binding>]) -> Vec<String> {
         let today = self.current_row();
         let by_use = self.used.iter().zip(bound).filter_map(|(used, binding)| {

@@ -1,15 +1,18 @@
 //! Finds the numbers of a row's columns. Streamed and parked rows have only names, as they were at
 //! the time.
 //!
-//! Recorded names identify most columns. Position identifies the others, because a row lists its columns in the order of their
-//! numbers. It omits only those that were already dropped, not yet added or not published.
+//! Recorded names identify most columns. Position identifies the others, because a row lists its
+//! columns in the order of their numbers. It omits only those that were already dropped, not yet
+//! added or not published.
 
 use super::{ColumnHistory, CurrentColumns};
 
-/// The score of a name that its column is known to have had. It outweighs any number of unexplained omissions, which cost 1 each.
+/// The score of a name that its column is known to have had. It outweighs any number of unexplained
+/// omissions, which cost 1 each.
 const RECORDED_NAME_SCORE: i32 = 10_000;
 
-/// Returns the numbers that each of the row's columns can have. More than one means that the evidence does not decide.
+/// Returns the numbers that each of the row's columns can have. More than one means that the
+/// evidence does not decide.
 pub(super) fn candidates(
     history: &ColumnHistory,
     current: &CurrentColumns,
@@ -22,7 +25,8 @@ pub(super) fn candidates(
     let identified: Vec<i16> =
         by_name.iter().filter(|owners| owners.len() == 1).flatten().copied().collect();
 
-    // A row of a partition, a child or a replaced table can have its columns in another order, or have additional ones.
+    // A row of a partition, a child or a replaced table can have its columns in another order, or
+    // have additional ones.
     let numbers: Vec<i16> = (1..=current.last_number).collect();
     let is_in_table_order =
         identified.is_sorted() && identified.iter().all(|it| *it > 0) && row.len() <= numbers.len();
@@ -40,10 +44,12 @@ pub(super) fn candidates(
     align(history, current, row, &numbers)
 }
 
-/// Finds the order-preserving assignments of `numbers` to `row` with the best score, and returns each column's numbers in them.
+/// Finds the order-preserving assignments of `numbers` to `row` with the best score, and returns
+/// each column's numbers in them.
 ///
-/// An assignment is a path through a grid. The cell `[column][omitted]` stands for the next column to assign and the count of
-/// numbers omitted so far, so the next number is `numbers[column + omitted]`. A step either assigns that number or omits it.
+/// An assignment is a path through a grid. The cell `[column][omitted]` stands for the next column
+/// to assign and the count of numbers omitted so far, so the next number is `numbers[column +
+/// omitted]`. A step either assigns that number or omits it.
 #[expect(
     clippy::indexing_slicing,
     reason = "the loops stay within the grids, and `row` is no longer than `numbers`"
@@ -57,12 +63,14 @@ fn align(
     let max_omitted = numbers.len() - row.len();
     let assignment_score =
         |name, number| if history.has_had_name(number, name) { RECORDED_NAME_SCORE } else { 0 };
-    // An omitted column that exists and is published is unlikely, but the publication may have had another column list.
+    // An omitted column that exists and is published is unlikely, but the publication may have had
+    // another column list.
     let omission_score = |number| {
         if current.contains(number) && !current.unpublished.contains(&number) { -1 } else { 0 }
     };
 
-    // Find the best score from each cell to the end. The numbers after the row's last column were added later, and cost nothing.
+    // Find the best score from each cell to the end. The numbers after the row's last column were
+    // added later, and cost nothing.
     let mut best = vec![vec![0; max_omitted + 1]; row.len() + 1];
     for column in (0..row.len()).rev() {
         for omitted in (0..=max_omitted).rev() {

@@ -1,16 +1,21 @@
-//! Decides whether a row that is read from the table must wait, because a migration may not have copied its value to a new column.
+//! Decides whether a row that is read from the table must wait, because a migration may not have
+//! copied its value to a new column.
 //!
-//! Unlike a streamed or parked row, such a row has today's columns, and is sent with the values that it has now. The exception is a
-//! *blank* in a replaced [vital](super::used::UsedName::is_vital) column: NULL or, in the key, a constant default. A genuine blank
-//! cannot be told from a lost value, so both wait until they are filled in, or a `null` entry in `former_columns` accepts them.
+//! Unlike a streamed or parked row, such a row has today's columns, and is sent with the values
+//! that it has now. The exception is a *blank* in a replaced
+//! [vital](super::used::UsedName::is_vital) column: NULL or, in the key, a constant default. A
+//! genuine blank cannot be told from a lost value, so both wait until they are filled in, or a
+//! `null` entry in `former_columns` accepts them.
 //!
-//! The relay does not work out when a row was written. Instead, each read has a `caught_up_xid`: the `xmax` of a snapshot whose rows are
-//! all processed. A replacement that the relay noticed at a lower transaction ID is *closed*, because `DROP COLUMN` waits for all
-//! writers, so only newer rows are left. Any other replacement is *open*. With the value 0, as in a resend, all are open.
+//! The relay does not work out when a row was written. Instead, each read has a `caught_up_xid`:
+//! the `xmax` of a snapshot whose rows are all processed. A replacement that the relay noticed at a
+//! lower transaction ID is *closed*, because `DROP COLUMN` waits for all writers, so only newer
+//! rows are left. Any other replacement is *open*. With the value 0, as in a resend, all are open.
 
 use crate::outbox::{Tuple, Value};
 
-/// A vital column that events use in place of an earlier one, and whose blanks no `null` entry accepts.
+/// A vital column that events use in place of an earlier one, and whose blanks no `null` entry
+/// accepts.
 pub(super) struct Replacement<'a> {
     pub(super) name: &'a str,
     pub(super) index: usize,
@@ -20,7 +25,8 @@ pub(super) struct Replacement<'a> {
     /// The indexes of the old columns, for comparing values. It is empty once any of them is
     /// dropped.
     pub(super) old_indexes: Vec<usize>,
-    /// The server's next transaction ID when the relay noticed that values may be gone. It is `None` while the old columns have them all.
+    /// The server's next transaction ID when the relay noticed that values may be gone. It is
+    /// `None` while the old columns have them all.
     pub(super) lost_at: Option<u64>,
 }
 

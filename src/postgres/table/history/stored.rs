@@ -1,5 +1,6 @@
-//! Reads the column histories from the relay's stored state. `store` writes that state and reads everything else in it, but no table
-//! can be described without its history, so the catalog reads this part itself.
+//! Reads the column histories from the relay's stored state. `store` writes that state and reads
+//! everything else in it, but no table can be described without its history, so the catalog reads
+//! this part itself.
 
 use serde::Deserialize;
 
@@ -9,8 +10,9 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
-/// A condition that a state row is not a copy. The relay's main row (`head`) must have this server's system identifier, and its column
-/// `home` must still equal the OID of `pgoutbox.relay`, which a restore changes.
+/// A condition that a state row is not a copy. The relay's main row (`head`) must have this
+/// server's system identifier, and its column `home` must still equal the OID of `pgoutbox.relay`,
+/// which a restore changes.
 const IS_AT_HOME_SQL: &str = "\
 EXISTS (SELECT FROM pgoutbox.relay AS head, pg_control_system() AS server
         WHERE head.slot || '/state' = relay.slot AND head.system_identifier = server.system_identifier::text
@@ -24,13 +26,15 @@ pub(in crate::postgres::table) struct StoredHistories(Vec<StoredHistory>);
 struct StoredHistory {
     oid: u32,
     name: TableName,
-    /// Whether the state was written in this database. After a restore, its OIDs and column numbers are meaningless.
+    /// Whether the state was written in this database. After a restore, its OIDs and column
+    /// numbers are meaningless.
     is_original: bool,
     history: ColumnHistory,
 }
 
 impl StoredHistories {
-    /// Reads the histories that are stored under these OIDs or table names. The role must be able to read `pgoutbox.relay`.
+    /// Reads the histories that are stored under these OIDs or table names. The role must be able
+    /// to read `pgoutbox.relay`.
     pub(in crate::postgres::table) async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -39,9 +43,11 @@ impl StoredHistories {
         let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref()) else {
             return Ok(Self::default());
         };
-        // The row `<slot>/state` reuses two columns: `resend` has the table entries, and `epoch` the ID of the writing transaction. If that
-        // equals `xmin`, the row was written in this database. pg_repack changes `xmin`, so `IS_AT_HOME_SQL` counts as proof too.
-        // A shard that `reshard` has yet to create has no such row, and continues the history of its set.
+        // The row `<slot>/state` reuses two columns: `resend` has the table entries, and `epoch`
+        // the ID of the writing transaction. If that equals `xmin`, the row was written in
+        // this database. pg_repack changes `xmin`, so `IS_AT_HOME_SQL` counts as proof too.
+        // A shard that `reshard` has yet to create has no such row, and continues the history of
+        // its set.
         let sql = format!(
             "SELECT entry.key::bigint AS oid, entry.value -> 'name' AS name, entry.value -> 'columns' AS history, is_original
              FROM (SELECT resend -> 'tables' AS entries, xmin::text::bigint = epoch & 4294967295 OR {IS_AT_HOME_SQL} AS is_original
@@ -59,7 +65,8 @@ impl StoredHistories {
         session.fetch("reading `pgoutbox.relay`", Limits::INHERITED, &sql).await.map(Self)
     }
 
-    /// Returns the history of a table. One that was restored, or has replaced another, continues the history under its name.
+    /// Returns the history of a table. One that was restored, or has replaced another, continues
+    /// the history under its name.
     pub(in crate::postgres::table) fn find(
         &self,
         oid: u32,

@@ -1,7 +1,8 @@
 //! Tests the column history against a model of a table, with chosen and with random migrations.
 //!
-//! The application writes four *fields*, which are named after their original columns. A column's value is the name of the field
-//! that was written to it, so a row is resolved correctly if each configured name yields its own field.
+//! The application writes four *fields*, which are named after their original columns. A column's
+//! value is the name of the field that was written to it, so a row is resolved correctly if each
+//! configured name yields its own field.
 
 mod true_values;
 
@@ -98,7 +99,8 @@ impl Model {
         self.add(new, value);
     }
 
-    /// Swaps the names of two columns. The application keeps writing each field under the same name.
+    /// Swaps the names of two columns. The application keeps writing each field under the same
+    /// name.
     fn swap(&mut self, first: &str, second: &str) {
         self.log.push(format!("swap {first} and {second}"));
         let [first, second] = [first, second].map(|name| self.number_of(name));
@@ -115,7 +117,8 @@ impl Model {
         self.columns.values().cloned().collect()
     }
 
-    /// Returns a row of the table with these pairs of a column and its value. The other columns are NULL.
+    /// Returns a row of the table with these pairs of a column and its value. The other columns are
+    /// NULL.
     fn tuple(&self, values: &[(&str, &'static str)]) -> Tuple {
         Tuple::from_values(self.columns.values().map(|cell| {
             let pair = values.iter().find(|(name, _)| *name == cell.name);
@@ -202,7 +205,8 @@ impl Model {
         assert_eq!(self.former_columns, setting);
     }
 
-    /// Asserts that each row yields the right values, and that neither observing the table again nor parking the row changes that.
+    /// Asserts that each row yields the right values, and that neither observing the table again
+    /// nor parking the row changes that.
     #[track_caller]
     fn assert_all_resolved(&mut self, rows: &[Row]) {
         let first = self.observe();
@@ -567,7 +571,8 @@ fn one_printed_fix_releases_a_row_after_random_swaps_or_replacements_under_the_s
     }
 }
 
-/// The printed fix is not applied, because it can only guess which of several new columns replaces which old one.
+/// The printed fix is not applied, because it can only guess which of several new columns replaces
+/// which old one.
 #[test]
 fn a_row_is_held_or_correct_after_random_replacements_under_new_names() {
     let kinds = [
@@ -599,8 +604,8 @@ enum Migration {
     Swap,
 }
 
-/// Applies random migrations of these `kinds`, of which the relay observes only some. Returns a row from each state of the table.
-/// Some of the rows have been parked on the way.
+/// Applies random migrations of these `kinds`, of which the relay observes only some. Returns a row
+/// from each state of the table. Some of the rows have been parked on the way.
 fn migrate_randomly(seed: u64, kinds: &[Migration]) -> (Model, Vec<Row>) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut model = Model::new();

@@ -15,9 +15,11 @@ pub(super) struct UsedName {
     pub(super) role: Option<Role>,
     /// Whether the column is part of the ordering key, even if only by default.
     pub(super) is_in_key: bool,
-    /// Whether the column is *vital*: it is part of the ordering key, is the ID or the payload, or chooses the route or the destination.
+    /// Whether the column is *vital*: it is part of the ordering key, is the ID or the payload, or
+    /// chooses the route or the destination.
     pub(super) is_vital: bool,
-    /// Whether the configuration names the column or its role for events, other than with `optional: true`.
+    /// Whether the configuration names the column or its role for events, other than with
+    /// `optional: true`.
     is_named: bool,
 }
 
@@ -33,11 +35,14 @@ impl UsedName {
 pub(super) enum Purpose {
     /// Only `former_columns` has the name, as the predecessor or successor of another.
     Alternative,
-    /// No event depends on the column, as with a status column. The relay follows its renames, but holds no row for it.
+    /// No event depends on the column, as with a status column. The relay follows its renames, but
+    /// holds no row for it.
     Auxiliary,
-    /// The column is part of the event or selects its route. A row from before the column was added may lack it.
+    /// The column is part of the event or selects its route. A row from before the column was added
+    /// may lack it.
     Content,
-    /// The configuration names the column for the ordering key, so a row without it has an unknown key.
+    /// The configuration names the column for the ordering key, so a row without it has an unknown
+    /// key.
     OrderingKey,
     /// The column is the ID or the payload, for which NULL is no substitute.
     Required,
@@ -54,7 +59,8 @@ impl Purpose {
     }
 }
 
-/// Returns each used name once, starting with the roles. `shard_column` is the setting `shard.column`, if the relay is sharded.
+/// Returns each used name once, starting with the roles. `shard_column` is the setting
+/// `shard.column`, if the relay is sharded.
 pub(super) fn used_names(
     config: &TableConfig,
     routes: &[RouteConfig],
@@ -156,8 +162,9 @@ pub(super) fn used_names(
     used
 }
 
-/// Returns the first of a role's default names that has, or until now had, a column. Dropping a vital `event_type`, or one that
-/// `former_columns` explains, must not give its role to an unrelated column `type`.
+/// Returns the first of a role's default names that has, or until now had, a column. Dropping a
+/// vital `event_type`, or one that `former_columns` explains, must not give its role to an
+/// unrelated column `type`.
 fn default_name(
     role: Role,
     config: &TableConfig,

@@ -1,4 +1,5 @@
-//! Lists the files in which a table stores its rows: its own, and one per partition or inheritance child.
+//! Lists the files in which a table stores its rows: its own, and one per partition or inheritance
+//! child.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +11,9 @@ use crate::primitives::failure::Failure;
 /// The code of the failure when a table's rows moved during a scan.
 pub const REWRITTEN: &str = "rewritten";
 
-/// Lists table `$1` and its descendants, except those that have no storage or are temporary. The file node is read before
-/// the size, so that [`check_not_rewritten`] notices a rewrite between the two.
+/// Lists table `$1` and its descendants, except those that have no storage or are temporary. The
+/// file node is read before the size, so that [`check_not_rewritten`] notices a rewrite between the
+/// two.
 const FILES: &str = "\
 WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid)
 SELECT oid::bigint, relfilenode::bigint AS node, coalesce(pg_relation_size(oid), 0) AS bytes,
@@ -32,12 +34,13 @@ pub struct TableFile {
     /// `pg_class.relfilenode`, which a rewrite or `TRUNCATE` changes.
     node: u32,
     block_size: u64,
-    /// The number of rows inserted or updated, according to the statistics. It is `None` if `track_counts` is off.
+    /// The number of rows inserted or updated, according to the statistics. It is `None` if
+    /// `track_counts` is off.
     writes: Option<u64>,
 }
 
-/// The file node, size in bytes and write count of a file. It changes soon after the file gains a row version, but is only
-/// a hint, because it relies on statistics.
+/// The file node, size in bytes and write count of a file. It changes soon after the file gains a
+/// row version, but is only a hint, because it relies on statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct FileVersion(u32, u64, u64);
 
@@ -58,7 +61,8 @@ impl TableFile {
     }
 }
 
-/// Fails if a file or the table itself was replaced. A dropped partition passes, because it has no rows to miss.
+/// Fails if a file or the table itself was replaced. A dropped partition passes, because it has no
+/// rows to miss.
 pub(super) async fn check_not_rewritten(
     session: &SqlSession,
     table: &Table,
@@ -82,8 +86,8 @@ pub(super) async fn check_not_rewritten(
     Err(Failure::transient(message).code(REWRITTEN).fix("run the command again"))
 }
 
-/// Returns the constraint of each of these partitions, by which the planner prunes the others. Returns `None` unless all
-/// have a usable one, which hash partitions do not.
+/// Returns the constraint of each of these partitions, by which the planner prunes the others.
+/// Returns `None` unless all have a usable one, which hash partitions do not.
 pub(super) async fn partition_constraints(
     session: &SqlSession,
     table: &Table,
@@ -107,8 +111,9 @@ pub(super) async fn partition_constraints(
         return Ok(None);
     };
 
-    // A constraint is unusable if it names a type or a function in a schema that the database role may not use. To find out, run
-    // a query that contains all the constraints but reads no rows. It then fails with an error that a retry would not resolve.
+    // A constraint is unusable if it names a type or a function in a schema that the database role
+    // may not use. To find out, run a query that contains all the constraints but reads no
+    // rows. It then fails with an error that a retry would not resolve.
     let probe_sql = format!(
         "SELECT FROM {} WHERE false AND {}",
         table.name.sql(),

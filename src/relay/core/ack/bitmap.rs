@@ -1,6 +1,8 @@
-//! Records which events are settled, with one bit per event, for the [`AckTracker`](super::AckTracker).
+//! Records which events are settled, with one bit per event, for the
+//! [`AckTracker`](super::AckTracker).
 //!
-//! The words before the oldest unsettled event are dropped, so memory is needed only from that event on.
+//! The words before the oldest unsettled event are dropped, so memory is needed only from that
+//! event on.
 
 use std::collections::VecDeque;
 
@@ -32,7 +34,8 @@ impl SettledBitmap {
         self.next_number
     }
 
-    /// Records an event as settled. Does nothing if it already is, or if its number has not been assigned.
+    /// Records an event as settled. Does nothing if it already is, or if its number has not been
+    /// assigned.
     pub(super) fn settle(&mut self, number: u64) {
         if number >= self.next_number {
             return;

@@ -1,7 +1,9 @@
-//! Adaptive batching: delays the events of a backlog briefly, so that they reach Kafka in large batches.
+//! Adaptive batching: delays the events of a backlog briefly, so that they reach Kafka in large
+//! batches.
 //!
-//! A batch costs the broker far more than an event in it, and the events of a backlog are already late. They are therefore
-//! *released* to the sink together, once per `max_delay`. Other events are released at once. See also docs/internals/tuning.md.
+//! A batch costs the broker far more than an event in it, and the events of a backlog are already
+//! late. They are therefore *released* to the sink together, once per `max_delay`. Other events are
+//! released at once. See also docs/internals/tuning.md.
 
 use std::time::Duration;
 
@@ -41,7 +43,8 @@ impl Batching {
         if self.has_delayed_events { self.next_release_at } else { None }
     }
 
-    /// Releases the delayed events if they are due. Returns whether the caller may send, which is so unless events stay delayed.
+    /// Releases the delayed events if they are due. Returns whether the caller may send, which is
+    /// so unless events stay delayed.
     pub fn release(&mut self, load: Load, now: Instant) -> bool {
         if !self.has_delayed_events {
             return true;
@@ -63,7 +66,8 @@ mod tests {
 
     const MAX_DELAY: Duration = Duration::from_millis(30);
 
-    /// Queues an event every millisecond for 100 ms, and returns the milliseconds in which events were released.
+    /// Queues an event every millisecond for 100 ms, and returns the milliseconds in which events
+    /// were released.
     fn release_times(load: Load) -> Vec<u64> {
         let mut batching = Batching::new(MAX_DELAY);
         let start = Instant::now();

@@ -1,4 +1,5 @@
-//! Remembers which destinations a sink has reported as blocked, and whether it has reported itself as blocked.
+//! Remembers which destinations a sink has reported as blocked, and whether it has reported itself
+//! as blocked.
 //!
 //! A sink may repeat such a report as often as it likes, because this module limits how often it is
 //! logged. Failures of individual events are tracked by parking instead.
@@ -40,7 +41,8 @@ impl BlockedDestinations {
         Self { sink_name: sink, destinations: BTreeMap::new() }
     }
 
-    /// Records that a destination, or with `None` the whole sink, is blocked. This replaces its earlier failure.
+    /// Records that a destination, or with `None` the whole sink, is blocked. This replaces its
+    /// earlier failure.
     pub fn add(&mut self, destination: Option<String>, failure: Failure, now: Instant) {
         let name = destination.clone().unwrap_or_default();
         let block = self.destinations.entry(destination).or_insert_with(|| Blockage {
@@ -76,7 +78,8 @@ impl BlockedDestinations {
 
     /// Why this destination is blocked, if it is. A failure of the whole sink is not considered.
     pub fn destination_failure(&self, destination: &str) -> Option<&Failure> {
-        // A lookup by key would have to allocate a `String`, and the map is small, so it is searched linearly.
+        // A lookup by key would have to allocate a `String`, and the map is small, so it is
+        // searched linearly.
         let has_name =
             |(name, _): &(&Option<String>, &Blockage)| name.as_deref() == Some(destination);
         self.destinations.iter().find(has_name).map(|(_, block)| &block.failure)
@@ -87,8 +90,8 @@ impl BlockedDestinations {
         self.unavailable().next().map(|(_, failure)| failure)
     }
 
-    /// Lists the whole sink (as `None`) if it is blocked, and then the destinations that are unavailable. It omits those
-    /// whose broker works but rejects their events.
+    /// Lists the whole sink (as `None`) if it is blocked, and then the destinations that are
+    /// unavailable. It omits those whose broker works but rejects their events.
     pub fn unavailable(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
         let all = self.destinations.iter().map(|(name, block)| (name.as_ref(), &block.failure));
         all.filter(|(name, failure)| name.is_none() || failure.is_unavailability())
@@ -116,8 +119,8 @@ impl BlockedDestinations {
     }
 }
 
-/// Whether two failures have the same class and error code. Messages differ in details such as an event ID or a port,
-/// so they are compared only if neither failure has a code.
+/// Whether two failures have the same class and error code. Messages differ in details such as an
+/// event ID or a port, so they are compared only if neither failure has a code.
 fn is_same_cause(one: &Failure, other: &Failure) -> bool {
     let is_same = match (one.error_code(), other.error_code()) {
         (None, None) => one.to_string() == other.to_string(),

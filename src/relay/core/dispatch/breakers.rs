@@ -1,6 +1,7 @@
 //! Keeps the circuit breakers of one sink: for itself, its destinations and its partitions.
 //!
-//! The sink's dispatcher reports every outcome here. A breaker exists only from a failure until the next success:
+//! The sink's dispatcher reports every outcome here. A breaker exists only from a failure until the
+//! next success:
 //!
 //! ```text
 //! (none) ── failure ──▶ Closed ── `failure_threshold` reached and `opens_at` passed ──▶ Open
@@ -8,9 +9,10 @@
 //!    └───── success ──────┴──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A destination's breaker counts the distinct keys that fail, and the sink's breaker counts the distinct destinations. Repeated failures
-//! of one bad key or destination therefore cannot open a breaker that would stop the others. The keys of one batch count as one,
-//! because a single event may have made it fail. Each of the others counts once it has also failed alone.
+//! A destination's breaker counts the distinct keys that fail, and the sink's breaker counts the
+//! distinct destinations. Repeated failures of one bad key or destination therefore cannot open a
+//! breaker that would stop the others. The keys of one batch count as one, because a single event
+//! may have made it fail. Each of the others counts once it has also failed alone.
 //!
 //! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking)
 //! evicts the queued events. Any event that is sent meanwhile is a test event: if it is
@@ -29,20 +31,25 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::routing::RoutedEvent;
 use crate::sink::Lane;
 
-/// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. The count alone is not enough,
-/// because a healthy receiver with a rate limit fails many requests at once.
+/// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. The count
+/// alone is not enough, because a healthy receiver with a rate limit fails many requests at once.
 const FAILURE_THRESHOLD: usize = 3;
 const OPEN_AFTER: Duration = Duration::from_secs(3);
-/// A `Retry-After` that is longer than this opens the breaker at once. A shorter one is only backpressure.
+/// A `Retry-After` that is longer than this opens the breaker at once. A shorter one is only
+/// backpressure.
 const LONG_RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A sink is *stalled* if a destination has begun to fail since its last acknowledgement, and that acknowledgement is at least
-/// this old. Without the delay, a busy sink would count as stalled between each failure and its next acknowledgement.
+/// A sink is *stalled* if a destination has begun to fail since its last acknowledgement, and that
+/// acknowledgement is at least this old. Without the delay, a busy sink would count as stalled
+/// between each failure and its next acknowledgement.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// A failure that has not recurred for this long is forgotten. Every backoff between retries is shorter than this.
+/// A failure that has not recurred for this long is forgotten. Every backoff between retries is
+/// shorter than this.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
-/// Limits the number of destination breakers, because routing can produce any number of destinations.
+/// Limits the number of destination breakers, because routing can produce any number of
+/// destinations.
 const MAX_DESTINATIONS: usize = 4096;
-/// When `Breakers::recent_failed_keys` has this many keys, it replaces `older_failed_keys` early, to bound the memory.
+/// When `Breakers::recent_failed_keys` has this many keys, it replaces `older_failed_keys` early,
+/// to bound the memory.
 const MAX_FAILED_KEYS: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -53,10 +60,12 @@ pub struct Breakers {
     sink: Option<Breaker>,
     /// The breakers of the destinations, by name.
     destinations: BTreeMap<String, Breaker>,
-    /// The partitions that the sink has reported as hanging. Their breakers are open from the start.
+    /// The partitions that the sink has reported as hanging. Their breakers are open from the
+    /// start.
     partitions: BTreeMap<Lane, PartitionBreaker>,
-    /// The hashes of the keys whose last attempt failed are kept in two sets, or *generations*. Every [`FORGET_AFTER`], the
-    /// recent set replaces the older one, so keys expire without needing a timestamp each.
+    /// The hashes of the keys whose last attempt failed are kept in two sets, or *generations*.
+    /// Every [`FORGET_AFTER`], the recent set replaces the older one, so keys expire without
+    /// needing a timestamp each.
     recent_failed_keys: HashSet<u64, FixedState>,
     older_failed_keys: HashSet<u64, FixedState>,
     /// When the recent generation of failed keys was started.
@@ -85,7 +94,8 @@ struct Breaker {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BreakerState {
-    /// `opens_at` is the earliest time at which the breaker may open, provided that it has counted enough `failures`.
+    /// `opens_at` is the earliest time at which the breaker may open, provided that it has counted
+    /// enough `failures`.
     Closed {
         failures: usize,
         opens_at: Instant,
@@ -105,15 +115,17 @@ impl Breakers {
         }
     }
 
-    /// Records that an attempt for this event's key has failed. Returns whether the previous one had failed too.
+    /// Records that an attempt for this event's key has failed. Returns whether the previous one
+    /// had failed too.
     pub(super) fn record_failed_key(&mut self, event: &RoutedEvent) -> bool {
         let has_failed_before = self.has_key_failed(event);
         self.recent_failed_keys.insert(key_hash(event));
         has_failed_before
     }
 
-    /// Records that an event failed because its destination is unavailable. `is_counted` says whether that counts towards the
-    /// thresholds, which it must not if the same key or request has been counted already.
+    /// Records that an event failed because its destination is unavailable. `is_counted` says
+    /// whether that counts towards the thresholds, which it must not if the same key or request
+    /// has been counted already.
     pub(super) fn on_failure(
         &mut self,
         event: &RoutedEvent,
@@ -123,7 +135,8 @@ impl Breakers {
     ) {
         let name = event.destination.name();
         if is_counted {
-            // A destination without a breaker has only now begun to fail. Create its breaker, and count it against the sink.
+            // A destination without a breaker has only now begun to fail. Create its breaker, and
+            // count it against the sink.
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
                 if let Some(sink_breaker) = &mut self.sink {
@@ -165,8 +178,9 @@ impl Breakers {
         was_deferred
     }
 
-    /// Records that the destination `name` is failing, without counting a failure towards any threshold. If it has no breaker,
-    /// this creates a closed one, and also one for the sink if that is missing.
+    /// Records that the destination `name` is failing, without counting a failure towards any
+    /// threshold. If it has no breaker, this creates a closed one, and also one for the sink if
+    /// that is missing.
     pub(super) fn on_unavailable(&mut self, name: &str, failure: &Failure, now: Instant) {
         if let Some(known) = self.destinations.get_mut(name) {
             known.last_failed_at = now;
@@ -185,8 +199,8 @@ impl Breakers {
         }
 
         let opens_at = if failure.kind() == FailureKind::TimedOut {
-            // The time for which the request hung was already time without a success. `OPEN_AFTER` therefore counts from the sink's last
-            // acknowledgement, and not from now.
+            // The time for which the request hung was already time without a success. `OPEN_AFTER`
+            // therefore counts from the sink's last acknowledgement, and not from now.
             self.acknowledged_at.map_or(now, |at| at + OPEN_AFTER)
         } else {
             now + OPEN_AFTER
@@ -208,8 +222,9 @@ impl Breakers {
         self.partitions.insert(lane, PartitionBreaker { topic, failure, last_reported_at: now });
     }
 
-    /// Records an acknowledgement, which removes the breakers of the sink and of the event's partition and destination.
-    /// If one of them was open, returns the name of its destination, or an empty name for the whole sink.
+    /// Records an acknowledgement, which removes the breakers of the sink and of the event's
+    /// partition and destination. If one of them was open, returns the name of its destination,
+    /// or an empty name for the whole sink.
     pub(super) fn on_success(
         &mut self,
         event: &RoutedEvent,
@@ -227,8 +242,8 @@ impl Breakers {
         Some(closed)
     }
 
-    /// Records that the destination has accepted or rejected an event, and so is available. Removes its breaker, and
-    /// returns its name if that was open.
+    /// Records that the destination has accepted or rejected an event, and so is available. Removes
+    /// its breaker, and returns its name if that was open.
     pub(super) fn on_response(&mut self, event: &RoutedEvent) -> Option<String> {
         for keys in [&mut self.recent_failed_keys, &mut self.older_failed_keys] {
             if !keys.is_empty() {
@@ -242,8 +257,8 @@ impl Breakers {
         breaker.is_open().then_some(name)
     }
 
-    /// Opens the breakers that are due, and forgets old failures. Returns the names of the destinations whose
-    /// `Retry-After` has ended, with an empty name for the whole sink.
+    /// Opens the breakers that are due, and forgets old failures. Returns the names of the
+    /// destinations whose `Retry-After` has ended, with an empty name for the whole sink.
     pub fn advance(&mut self, now: Instant) -> Vec<String> {
         let generation_age = now - *self.rotated_at.get_or_insert(now);
         if generation_age >= FORGET_AFTER || self.recent_failed_keys.len() >= MAX_FAILED_KEYS {
@@ -253,7 +268,8 @@ impl Breakers {
                 if generation_age < 2 * FORGET_AFTER { recent } else { HashSet::default() };
             self.rotated_at = Some(now);
         }
-        // A destination is not retried during a `Retry-After`, so its failure ages only from the end of that pause.
+        // A destination is not retried during a `Retry-After`, so its failure ages only from the
+        // end of that pause.
         self.destinations.retain(|_, breaker| {
             now < breaker.paused_until.unwrap_or(breaker.last_failed_at) + FORGET_AFTER
         });
@@ -288,15 +304,18 @@ impl Breakers {
         generations.iter().any(|keys| !keys.is_empty() && keys.contains(&key_hash(event)))
     }
 
-    /// Whether the whole sink may be down: a destination has begun to fail, no destination has acknowledged anything since,
-    /// and the last acknowledgement is at least [`STALLED_AFTER`] old. Destinations that worked before the failure and have
-    /// been idle since do not count as healthy, because the same fault may have hit them unnoticed.
+    /// Whether the whole sink may be down: a destination has begun to fail, no destination has
+    /// acknowledged anything since, and the last acknowledgement is at least [`STALLED_AFTER`]
+    /// old. Destinations that worked before the failure and have been idle since do not count
+    /// as healthy, because the same fault may have hit them unnoticed.
     pub fn is_stalled(&self, now: Instant) -> bool {
-        // Every acknowledgement removes the sink's breaker, so it exists only if the failure came later.
+        // Every acknowledgement removes the sink's breaker, so it exists only if the failure came
+        // later.
         self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + STALLED_AFTER)
     }
 
-    /// Whether the destination or one of its partitions has a breaker, even one that is still closed.
+    /// Whether the destination or one of its partitions has a breaker, even one that is still
+    /// closed.
     pub(super) fn is_failing(&self, destination: &str) -> bool {
         self.destinations.contains_key(destination)
             || self.partitions.values().any(|breaker| breaker.topic == destination)
@@ -309,7 +328,8 @@ impl Breakers {
     /// The last time at which the event's destination is presumed to have worked, which is when the
     /// sink last acknowledged anything.
     ///
-    /// Returns `None` if the breaker of the sink or the destination is open. Breakers of single partitions are not consulted.
+    /// Returns `None` if the breaker of the sink or the destination is open. Breakers of single
+    /// partitions are not consulted.
     pub fn healthy_at(&self, event: &RoutedEvent) -> Option<Instant> {
         let acknowledged_at = self.acknowledged_at?;
         if self.why_open(event, /* lane */ None).is_some() {
@@ -322,7 +342,8 @@ impl Breakers {
         self.open_breakers().next().is_some()
     }
 
-    /// Lists the destination and the failure of each open breaker. The destination is `None` for the whole sink.
+    /// Lists the destination and the failure of each open breaker. The destination is `None` for
+    /// the whole sink.
     pub(super) fn open_breakers(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
         let whole_sink = self.sink.iter().map(|breaker| (None, breaker));
         let destinations = self.destinations.iter().map(|(name, breaker)| (Some(name), breaker));
@@ -332,7 +353,8 @@ impl Breakers {
         open.map(|(name, breaker)| (name, &breaker.failure)).chain(partitions)
     }
 
-    /// The failure of the first open breaker among those of the event's destination, the sink and, if given, the `lane`.
+    /// The failure of the first open breaker among those of the event's destination, the sink and,
+    /// if given, the `lane`.
     pub fn why_open(&self, event: &RoutedEvent, lane: Option<Lane>) -> Option<&Failure> {
         let destination_breaker = self.destinations.get(&*event.destination.name());
         let mut breakers = destination_breaker.into_iter().chain(&self.sink);
@@ -370,7 +392,8 @@ impl Breaker {
         let BreakerState::Closed { failures, opens_at } = &mut self.state else { return };
         match failure.retry_after() {
             Some(pause) if pause > LONG_RETRY_AFTER => *opens_at = now,
-            // Nothing can succeed during a short `Retry-After`, so that time does not count towards opening.
+            // Nothing can succeed during a short `Retry-After`, so that time does not count towards
+            // opening.
             Some(pause) if *failures == 0 => *opens_at += pause,
             _ => {}
         }

@@ -1,4 +1,5 @@
-//! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative decrease.
+//! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative
+//! decrease.
 //!
 //! An overload halves the number of requests in flight, down to a floor. With a short round trip,
 //! even one request at a time can exceed the receiver's rate limit. At the floor, further overloads
@@ -10,15 +11,17 @@ use tokio::time::Instant;
 
 use crate::primitives::failure::{Failure, FailureKind};
 
-/// The limit is counted in *steps*. Each success adds one step, and this many steps allow one more request in flight.
+/// The limit is counted in *steps*. Each success adds one step, and this many steps allow one more
+/// request in flight.
 const STEPS_PER_REQUEST: usize = 4;
 /// An overload at the floor multiplies the spacing by this factor.
 const SPACING_GROWTH_FACTOR: f64 = 1.1;
-/// A success multiplies the spacing by this factor, so about four successes undo one failure. The rate therefore settles
-/// where a rate limiter rejects a fifth of the requests, and rarer random failures build up no spacing.
+/// A success multiplies the spacing by this factor, so about four successes undo one failure. The
+/// rate therefore settles where a rate limiter rejects a fifth of the requests, and rarer random
+/// failures build up no spacing.
 const SPACING_DECAY_FACTOR: f64 = 0.975;
-/// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication alone could neither
-/// raise a spacing of zero nor bring one back to zero.
+/// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication
+/// alone could neither raise a spacing of zero nor bring one back to zero.
 const SPACING_OFFSET: Duration = Duration::from_millis(5);
 /// Caps the spacing, so that a recovery is quick.
 const MAX_SPACING: Duration = Duration::from_millis(200);
@@ -37,7 +40,8 @@ pub(super) struct AdaptiveLimit {
 }
 
 impl AdaptiveLimit {
-    /// Creates a limit that varies between `floor` and `ceiling` requests in flight, and starts at `ceiling`.
+    /// Creates a limit that varies between `floor` and `ceiling` requests in flight, and starts at
+    /// `ceiling`.
     pub(super) fn new(floor: usize, ceiling: usize) -> Self {
         let ceiling_steps = ceiling.saturating_mul(STEPS_PER_REQUEST);
         Self {
@@ -71,7 +75,8 @@ impl AdaptiveLimit {
         self.next_start = Some(now + self.spacing);
     }
 
-    /// Relaxes the limit. The spacing shrinks first, and only once it is zero are more requests allowed in flight.
+    /// Relaxes the limit. The spacing shrinks first, and only once it is zero are more requests
+    /// allowed in flight.
     pub(super) fn on_success(&mut self) {
         if self.spacing.is_zero() {
             self.current_steps = self.ceiling_steps.min(self.current_steps.saturating_add(1));
@@ -80,23 +85,27 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Shrinks the spacing much faster than a success does, for a receiver whose quota has evidently been renewed.
+    /// Shrinks the spacing much faster than a success does, for a receiver whose quota has
+    /// evidently been renewed.
     pub(super) fn halve_spacing(&mut self) {
         self.scale_spacing(0.5);
     }
 
-    /// Halves the limit. If that is already at its floor, any failure but a timeout increases the spacing.
+    /// Halves the limit. If that is already at its floor, any failure but a timeout increases the
+    /// spacing.
     pub(super) fn on_overload(&mut self, failure: &Failure, now: Instant) {
         if self.current_steps == self.floor_steps && failure.kind() != FailureKind::TimedOut {
             self.scale_spacing(SPACING_GROWTH_FACTOR);
-            // The spacing keeps accepted requests within the receiver's rate limit. This request was rejected and has used
-            // none of that quota, so the next one waits for only a quarter of the spacing.
+            // The spacing keeps accepted requests within the receiver's rate limit. This request
+            // was rejected and has used none of that quota, so the next one waits for
+            // only a quarter of the spacing.
             self.next_start = Some(now + self.spacing / 4);
         }
         self.current_steps = self.floor_steps.max(self.current_steps / 2);
     }
 
-    /// Delays all requests until the failure's `Retry-After` ends, if it has one. An existing delay is never shortened.
+    /// Delays all requests until the failure's `Retry-After` ends, if it has one. An existing delay
+    /// is never shortened.
     pub(super) fn apply_retry_after(&mut self, failure: &Failure, now: Instant) {
         if let Some(delay) = failure.retry_after() {
             let until = now + delay;
@@ -121,8 +130,9 @@ impl AdaptiveLimit {
 mod tests {
     use super::*;
 
-    /// Delivers 1,000 events with a round trip of 1 ms, and returns how many requests and whole seconds that took.
-    /// `accepts` gets the time of a request in milliseconds, and says whether the receiver accepts it.
+    /// Delivers 1,000 events with a round trip of 1 ms, and returns how many requests and whole
+    /// seconds that took. `accepts` gets the time of a request in milliseconds, and says
+    /// whether the receiver accepts it.
     fn deliver(mut accepts: impl FnMut(u64) -> bool) -> (u64, u64) {
         let mut limit = AdaptiveLimit::new(1, 32);
         let start = Instant::now();
@@ -151,8 +161,9 @@ mod tests {
 
     #[test]
     fn the_limit_converges_on_the_rate_of_a_rate_limiter() {
-        // The receiver accepts `burst` requests in any period of `50 * burst` ms. That is one per 50 ms on average, so the
-        // optimum is 1,000 requests in 50 s. The assertion allows 40% more of each.
+        // The receiver accepts `burst` requests in any period of `50 * burst` ms. That is one per
+        // 50 ms on average, so the optimum is 1,000 requests in 50 s. The assertion allows
+        // 40% more of each.
         for burst in [1, 20] {
             let mut accepted: Vec<u64> = Vec::new();
             let (requests, seconds) = deliver(|now| {
@@ -172,7 +183,8 @@ mod tests {
         let mut requests = 0..;
         let all_but_every_tenth = |_| requests.next().unwrap() % 10 > 0;
         let (_, seconds) = deliver(all_but_every_tenth);
-        // Spacing would allow at most one request per round trip, so the 1,000 events would take over a second.
+        // Spacing would allow at most one request per round trip, so the 1,000 events would take
+        // over a second.
         assert_eq!(seconds, 0);
     }
 }

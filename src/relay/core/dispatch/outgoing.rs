@@ -43,7 +43,8 @@ use crate::relay::report::board::TrafficBoard;
 use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use crate::sink::{DeliveryId, Lane, LaneLimit, Mailbox, Pace, Report, Sink};
 
-/// Limits how often rejections are logged, because a full broker queue can reject a thousand keys at once.
+/// Limits how often rejections are logged, because a full broker queue can reject a thousand keys
+/// at once.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sink with its queued events, limits and circuit breakers. It outlives a session.
@@ -69,7 +70,8 @@ pub struct SinkDispatcher {
     /// An operator's pause, during which nothing is handed to the sink.
     pause: Option<ActivePause>,
     pub breakers: Breakers,
-    /// Schedules the deliveries that `order` has released. It is `None` unless the sink limits its concurrent requests.
+    /// Schedules the deliveries that `order` has released. It is `None` unless the sink limits its
+    /// concurrent requests.
     slots: Option<RequestSlots>,
     /// Limits how often events that keep failing are retried within their lane.
     retry_budget: RetryBudget,
@@ -77,12 +79,14 @@ pub struct SinkDispatcher {
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) in_doubt: InDoubtEvents,
-    /// The events that may still arrive during a pause, although `order` no longer has them in flight.
+    /// The events that may still arrive during a pause, although `order` no longer has them in
+    /// flight.
     unanswered: UnansweredEvents,
-    /// The withdrawn deliveries that, according to the sink, never reached the broker. The next reset adds all other
-    /// deliveries in flight to `in_doubt`.
+    /// The withdrawn deliveries that, according to the sink, never reached the broker. The next
+    /// reset adds all other deliveries in flight to `in_doubt`.
     withdrawn: HashSet<DeliveryId>,
-    /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
+    /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is
+    /// unreachable.
     is_evicting: bool,
     rejection_log: LogLimit,
     /// Records OpenTelemetry spans, if they are enabled.
@@ -131,15 +135,17 @@ impl SinkDispatcher {
         }
     }
 
-    /// Enables adaptive batching, which delays a backlog by up to `max_delay` to form larger batches, unless the sink has a rate limit.
+    /// Enables adaptive batching, which delays a backlog by up to `max_delay` to form larger
+    /// batches, unless the sink has a rate limit.
     ///
-    /// The rate limiter already releases events in bursts. Combining the two would also starve some lanes: batching sorts the events by
-    /// lane, so the first lanes would use up each burst.
+    /// The rate limiter already releases events in bursts. Combining the two would also starve some
+    /// lanes: batching sorts the events by lane, so the first lanes would use up each burst.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
         self.batching = self.rate_limiter.is_none().then(|| Batching::new(max_delay));
     }
 
-    /// Forgets the events of the previous session, so that they are not sent and reports about them are ignored.
+    /// Forgets the events of the previous session, so that they are not sent and reports about them
+    /// are ignored.
     pub fn begin_session(&mut self) {
         self.abandon_in_flight();
         self.order.clear();
@@ -160,8 +166,10 @@ impl SinkDispatcher {
 
     /// Removes and returns the unsent events that have to wait in parking. There are two kinds:
     ///
-    /// - Events that `must_wait` selects, for example because an earlier event of their key has failed, come with `None`.
-    /// - Other events whose lane is closed and whose destination is blocked come with that destination's failure.
+    /// - Events that `must_wait` selects, for example because an earlier event of their key has
+    ///   failed, come with `None`.
+    /// - Other events whose lane is closed and whose destination is blocked come with that
+    ///   destination's failure.
     pub fn take_waiting(
         &mut self,
         must_wait: impl Fn(&Unsettled) -> bool,
@@ -190,8 +198,9 @@ impl SinkDispatcher {
         taken
     }
 
-    /// If the broker is unreachable, removes all unsent events and returns them with the sink's failure. The client is
-    /// told to withdraw the events in flight, which a later call then returns.
+    /// If the broker is unreachable, removes all unsent events and returns them with the sink's
+    /// failure. The client is told to withdraw the events in flight, which a later call then
+    /// returns.
     pub fn evict_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
         let failure = self.blocked.sink_failure()?.clone();
         self.sink.withdraw_all();
@@ -199,14 +208,15 @@ impl SinkDispatcher {
         Some((self.take_unsent(now), failure))
     }
 
-    /// Removes and returns the unsent events whose circuit breaker is open, each with its failure, unless `stays` selects them.
+    /// Removes and returns the unsent events whose circuit breaker is open, each with its failure,
+    /// unless `stays` selects them.
     pub fn evict_from_open_breakers(
         &mut self,
         mut stays: impl FnMut(&Unsettled) -> bool,
         now: Instant,
     ) -> Vec<(Unsettled, Failure)> {
-        // Give the free request slots to queued events before the rest are evicted. An event that has not failed yet is
-        // the best test of whether its destination has recovered.
+        // Give the free request slots to queued events before the rest are evicted. An event that
+        // has not failed yet is the best test of whether its destination has recovered.
         if self.accepts_events() {
             self.fill_slots(now);
         }
@@ -227,7 +237,8 @@ impl SinkDispatcher {
         events.into_iter().zip(reasons).collect()
     }
 
-    /// How many events the destination is known to accept at once. It is `None` unless the sink has request slots.
+    /// How many events the destination is known to accept at once. It is `None` unless the sink has
+    /// request slots.
     pub fn concurrency(&self, destination: &Destination) -> Option<usize> {
         self.slots.as_ref().map(|it| it.concurrency(destination))
     }
@@ -239,7 +250,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Ends the sink's backoffs and resets its adaptive limits, because an operator has requested a retry.
+    /// Ends the sink's backoffs and resets its adaptive limits, because an operator has requested a
+    /// retry.
     pub fn end_backoffs(&mut self) {
         self.sink.cancel_backoff();
         if let Some(slots) = &mut self.slots {
@@ -257,7 +269,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Permanently removes and returns the events that `is_cancelled` selects. If one is in flight, its outcome will be ignored.
+    /// Permanently removes and returns the events that `is_cancelled` selects. If one is in flight,
+    /// its outcome will be ignored.
     pub fn cancel(
         &mut self,
         is_cancelled: impl FnMut(&Unsettled) -> bool,
@@ -265,8 +278,9 @@ impl SinkDispatcher {
     ) -> Vec<Unsettled> {
         let mut cancelled = Vec::new();
         let is_acknowledged = false;
-        // `order.settle` removes a delivery, which lets the next one in its lane become ready to send. Removing the newest
-        // first ensures that this next one is never a cancelled event.
+        // `order.settle` removes a delivery, which lets the next one in its lane become ready to
+        // send. Removing the newest first ensures that this next one is never a cancelled
+        // event.
         for id in self.order.find(is_cancelled).into_iter().rev() {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
@@ -306,18 +320,21 @@ impl SinkDispatcher {
         self.blocked.has_destinations()
     }
 
-    /// Whether [`Self::evict_all`] has been called during the sink's current outage. It must then be called again,
-    /// because the events that were in flight return to their lanes later, and would hold back the confirmed position.
+    /// Whether [`Self::evict_all`] has been called during the sink's current outage. It must then
+    /// be called again, because the events that were in flight return to their lanes later, and
+    /// would hold back the confirmed position.
     pub fn is_evicting(&self) -> bool {
         self.is_evicting
     }
 
-    /// Whether the sink has reported itself as blocked for all destinations. A paused sink counts as unreachable too.
+    /// Whether the sink has reported itself as blocked for all destinations. A paused sink counts
+    /// as unreachable too.
     pub fn is_unreachable(&self) -> bool {
         self.is_paused() || self.blocked.sink_failure().is_some()
     }
 
-    /// Whether events may be offered to the sink's client. Every path to [`Self::enqueue`] must check this.
+    /// Whether events may be offered to the sink's client. Every path to [`Self::enqueue`] must
+    /// check this.
     fn accepts_events(&self) -> bool {
         !self.is_sink_full && !self.is_paused()
     }
@@ -332,7 +349,8 @@ impl SinkDispatcher {
             || self.blocked.destination_failure(destination).is_some_and(Failure::is_unavailability)
     }
 
-    /// Whether the broker is unreachable, or a circuit breaker is open for the sink or this destination.
+    /// Whether the broker is unreachable, or a circuit breaker is open for the sink or this
+    /// destination.
     pub fn is_down_for(&self, destination: &str) -> bool {
         // The breaker of the whole sink has no destination name.
         let mut open_breakers = self.breakers.open_breakers();
@@ -340,14 +358,17 @@ impl SinkDispatcher {
             || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
     }
 
-    /// The sink's pause, or the failure with which it has reported itself, or else one of its destinations, as unavailable.
+    /// The sink's pause, or the failure with which it has reported itself, or else one of its
+    /// destinations, as unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
         self.pause_failure().or_else(|| self.blocked.unavailability())
     }
 
-    /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other sinks.
+    /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other
+    /// sinks.
     pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
-        // `LaneLimit::SlowStart` serves only to recognize the Kafka sink here: no other sink limits its lanes in that way.
+        // `LaneLimit::SlowStart` serves only to recognize the Kafka sink here: no other sink limits
+        // its lanes in that way.
         if self.sink.lane_limit() != LaneLimit::SlowStart {
             return None;
         }
@@ -370,7 +391,8 @@ impl SinkDispatcher {
         self.origins().filter(|it| *it == Origin::LookaheadProbe).count()
     }
 
-    /// Whether an event is on its way to a dead-letter destination, and has not been parked in the store.
+    /// Whether an event is on its way to a dead-letter destination, and has not been parked in the
+    /// store.
     pub fn has_unstored_dead_letters(&self) -> bool {
         self.order.events().any(|unsettled| {
             let is_from_source = unsettled.origin.number().is_some();
@@ -378,7 +400,8 @@ impl SinkDispatcher {
         })
     }
 
-    /// The earliest time at which a delayed event may be sent, or `None` if no event waits for a timer.
+    /// The earliest time at which a delayed event may be sent, or `None` if no event waits for a
+    /// timer.
     pub fn next_due(&self) -> Option<Instant> {
         let backoff_due = self.order.next_due();
         let rate_due = if self.is_rate_limited {
@@ -386,7 +409,8 @@ impl SinkDispatcher {
         } else {
             None
         };
-        // A full or paused sink could not use a request slot, so no timer is needed. The core runs again when that changes.
+        // A full or paused sink could not use a request slot, so no timer is needed. The core runs
+        // again when that changes.
         let slot_due = if self.accepts_events() {
             self.slots.as_ref().and_then(RequestSlots::next_due)
         } else {
@@ -400,8 +424,8 @@ impl SinkDispatcher {
         self.order.unsettled_count()
     }
 
-    /// Hands the sink every event that may be sent now, as far as it has room. `load` determines how long events may wait
-    /// to form larger batches.
+    /// Hands the sink every event that may be sent now, as far as it has room. `load` determines
+    /// how long events may wait to form larger batches.
     pub fn dispatch(&mut self, load: Load, now: Instant) {
         self.order.resume_due_lanes(now);
         // Report how many rejections were left out of the log.
@@ -424,7 +448,8 @@ impl SinkDispatcher {
         }
 
         self.fill_slots(now);
-        // librdkafka closes a partition's batch after a short linger, so the partition's events must reach it back to back.
+        // librdkafka closes a partition's batch after a short linger, so the partition's events
+        // must reach it back to back.
         if self.batching.is_some() {
             self.order.group_ready_by_lane();
         }
@@ -441,8 +466,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Moves every delivery that its lane allows to be sent into the queue for request slots, and sends those that get a
-    /// slot. Does nothing for a sink without request slots.
+    /// Moves every delivery that its lane allows to be sent into the queue for request slots, and
+    /// sends those that get a slot. Does nothing for a sink without request slots.
     fn fill_slots(&mut self, now: Instant) {
         let Some(mut slots) = self.slots.take() else { return };
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
@@ -477,7 +502,8 @@ impl SinkDispatcher {
         self.slots = Some(slots);
     }
 
-    /// Offers one delivery to the sink. Returns whether the rate limit allowed that, and the sink had room.
+    /// Offers one delivery to the sink. Returns whether the rate limit allowed that, and the sink
+    /// had room.
     fn enqueue(&mut self, id: DeliveryId, now: Instant) -> bool {
         self.is_rate_limited =
             self.rate_limiter.as_mut().is_some_and(|rate| !rate.try_take_token(now));

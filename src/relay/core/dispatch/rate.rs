@@ -11,8 +11,8 @@ use tokio::time::Instant;
 /// A full bucket holds the tokens of this many seconds.
 const BURST_SECONDS: f64 = 0.05;
 
-/// A token counts as complete if it lacks at most this fraction. The wakeup time is rounded to nanoseconds, so the token
-/// can be very slightly short by then, and the caller would spin.
+/// A token counts as complete if it lacks at most this fraction. The wakeup time is rounded to
+/// nanoseconds, so the token can be very slightly short by then, and the caller would spin.
 const TOKEN_TOLERANCE: f64 = 1e-6;
 
 #[derive(Clone, Debug)]
@@ -48,7 +48,8 @@ impl RateLimiter {
         self.tokens += 1.0;
     }
 
-    /// When the bucket will be half full and have at least one token, so that the caller should try again.
+    /// When the bucket will be half full and have at least one token, so that the caller should try
+    /// again.
     pub fn next_due(&self) -> Instant {
         let missing = (self.capacity() / 2.0).max(1.0) - self.tokens;
         self.refilled_at + Duration::from_secs_f64(missing.max(0.0) / self.per_second)
@@ -65,8 +66,8 @@ mod tests {
 
     use super::*;
 
-    /// Counts the events that are allowed within `millis` if the caller wakes at each due time. Panics if a due time is
-    /// not in the future, which would make the caller spin.
+    /// Counts the events that are allowed within `millis` if the caller wakes at each due time.
+    /// Panics if a due time is not in the future, which would make the caller spin.
     fn count_allowed(per_second: usize, millis: u64) -> usize {
         let begun = Instant::now();
         let end = begun + Duration::from_millis(millis);

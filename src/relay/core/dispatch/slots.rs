@@ -1,4 +1,5 @@
-//! Shares a sink's request slots among its destinations, each within an [adaptive limit](super::limit).
+//! Shares a sink's request slots among its destinations, each within an [adaptive
+//! limit](super::limit).
 //!
 //! The dispatcher queues each delivery here, asks which one to start next, and reports how its
 //! request ended. The destination with the fewest requests in flight goes first.
@@ -7,18 +8,21 @@
 //!
 //! - A *probe* here is a key probe. Probes have their own queue and half of each destination's
 //!   limit, so that they never crowd out first attempts.
-//! - A request is *risky* if it is a probe, or is for a failing destination. Such requests get half of the sink's limit.
-//! - A destination is *unproven* until it has answered a request. If URL paths contain IDs, almost every event has a new,
-//!   unproven destination, so only the limit of the whole sink can adapt to an overload.
+//! - A request is *risky* if it is a probe, or is for a failing destination. Such requests get half
+//!   of the sink's limit.
+//! - A destination is *unproven* until it has answered a request. If URL paths contain IDs, almost
+//!   every event has a new, unproven destination, so only the limit of the whole sink can adapt to
+//!   an overload.
 //!
-//! Two kinds of failure normally leave a limit unchanged, because one bad key or destination could be their cause. A
-//! repeated failure of a key does not lower its destination's limit, and the failure of a single destination does not
-//! lower the sink's. But if a probe succeeds, its event was valid, and had probably hit the receiver's rate limit. The next
-//! few such failures are then *counted*: they do lower the limit.
+//! Two kinds of failure normally leave a limit unchanged, because one bad key or destination could
+//! be their cause. A repeated failure of a key does not lower its destination's limit, and the
+//! failure of a single destination does not lower the sink's. But if a probe succeeds, its event
+//! was valid, and had probably hit the receiver's rate limit. The next few such failures are then
+//! *counted*: they do lower the limit.
 //!
-//! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and never waits for more. All limits
-//! still count requests, so even a limit of one allows a full batch.
-//! The receivers of such sinks have a *quota* on requests per second.
+//! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and
+//! never waits for more. All limits still count requests, so even a limit of one allows a full
+//! batch. The receivers of such sinks have a *quota* on requests per second.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -33,23 +37,27 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::routing::Destination;
 use crate::sink::DeliveryId;
 
-/// After this many destinations have begun to fail with no success in between, the whole sink counts as overloaded.
+/// After this many destinations have begun to fail with no success in between, the whole sink
+/// counts as overloaded.
 const FAILING_DESTINATIONS_THRESHOLD: usize = 8;
 /// A destination that gets in line for a probe waits behind at most this many others.
 const MAX_TURNS_BEFORE_PROBE: usize = 8;
-/// After each successful probe, this many more repeated failures of keys may lower its destination's limit.
+/// After each successful probe, this many more repeated failures of keys may lower its
+/// destination's limit.
 const COUNTED_REPEATS_PER_PROBE: usize = 2;
-/// The most failures that are counted on the evidence of successful probes, until another probe succeeds. It caps both
-/// `repeated_failures_to_count` and `unproven_failures_to_count`.
+/// The most failures that are counted on the evidence of successful probes, until another probe
+/// succeeds. It caps both `repeated_failures_to_count` and `unproven_failures_to_count`.
 const MAX_COUNTED_FAILURES: usize = 8;
-/// If a sink has a single slot, a risky request that fails after this long or longer makes other risky requests wait.
+/// If a sink has a single slot, a risky request that fails after this long or longer makes other
+/// risky requests wait.
 const SLOW_REQUEST_DURATION: Duration = Duration::from_secs(1);
 /// Overloads are reported as throttling once they have recurred for this long.
 const MIN_THROTTLING_DURATION: Duration = Duration::from_secs(1);
 /// Overloads that are less than this far apart belong to one period.
 const MAX_OVERLOAD_GAP: Duration = Duration::from_secs(10);
-/// After this many successful batches in a row, each further one halves the spacing. A quota that is renewed once per second rejects
-/// everything for the rest of that second, and the resulting spacing would otherwise waste the next seconds.
+/// After this many successful batches in a row, each further one halves the spacing. A quota that
+/// is renewed once per second rejects everything for the rest of that second, and the resulting
+/// spacing would otherwise waste the next seconds.
 const SUCCESSES_BEFORE_FAST_RECOVERY: usize = 4;
 /// Beyond this many idle destinations, their limits are forgotten.
 const MAX_IDLE_DESTINATIONS: usize = 4096;
@@ -71,8 +79,9 @@ pub(super) struct RequestSlots {
     risky_in_flight: usize,
     /// How many destinations have begun to fail since the last success.
     failing_destinations: usize,
-    /// How many more failures of unproven destinations lower the sink's limit. It is refilled when a probe to an unproven
-    /// destination succeeds, which suggests a rate limit that all destinations share.
+    /// How many more failures of unproven destinations lower the sink's limit. It is refilled when
+    /// a probe to an unproven destination succeeds, which suggests a rate limit that all
+    /// destinations share.
     unproven_failures_to_count: usize,
     /// Until this time, the slot of a sink that has only one is not given to risky requests.
     reserved_until: Option<Instant>,
@@ -104,17 +113,20 @@ struct DestinationSlots {
     last_was_probe: bool,
     /// Whether the destination has been overloaded since it last answered.
     is_failing: bool,
-    /// How many more failures of already failing keys count against `limit`. Such failures are normally ignored, but a
-    /// rate limit that happens to reject only retries would then go unnoticed.
+    /// How many more failures of already failing keys count against `limit`. Such failures are
+    /// normally ignored, but a rate limit that happens to reject only retries would then go
+    /// unnoticed.
     repeated_failures_to_count: usize,
-    /// The start of the latest request that was answered, or `None` if the destination is unproven.
+    /// The start of the latest request that was answered, or `None` if the destination is
+    /// unproven.
     last_success_at: Option<Instant>,
     /// How many requests were answered since the last overload.
     consecutive_successes: usize,
     /// When an overload last lowered `limit`.
     lowered_at: Option<Instant>,
-    /// Whether the latest probe has failed. Probes then go one at a time, so that an event which makes its whole request fail
-    /// does not fail the other events of its batch on every retry. It is never set for a sink without batches.
+    /// Whether the latest probe has failed. Probes then go one at a time, so that an event which
+    /// makes its whole request fail does not fail the other events of its batch on every
+    /// retry. It is never set for a sink without batches.
     has_probe_failed: bool,
 }
 
@@ -126,7 +138,8 @@ struct SlotQueue {
 
 #[derive(Clone, Debug)]
 struct SlotRequest {
-    /// Has one reference for each delivery of the batch that is still in flight. A single delivery has `None`, to save the allocation.
+    /// Has one reference for each delivery of the batch that is still in flight. A single delivery
+    /// has `None`, to save the allocation.
     batch_members: Option<Arc<()>>,
     destination: Destination,
     is_probe: bool,
@@ -137,18 +150,21 @@ struct SlotRequest {
 /// What the end of a request says about the load on its destination.
 #[derive(Clone, Copy)]
 pub(super) enum LoadSignal<'a> {
-    /// The destination has accepted or rejected the event. Either counts as a success for the limits.
+    /// The destination has accepted or rejected the event. Either counts as a success for the
+    /// limits.
     Answered,
     /// The destination seems overloaded, and this is the first failure of the event's key.
     Overloaded(&'a Failure),
-    /// The destination seems overloaded, but the key had already failed, so it may be the cause itself.
+    /// The destination seems overloaded, but the key had already failed, so it may be the cause
+    /// itself.
     RepeatedFailure(&'a Failure),
     /// The outcome says nothing about the load, as when the connection was lost.
     Inconclusive,
 }
 
 impl LoadSignal<'_> {
-    /// Combines the signals of two events of one request. A destination that has answered either is not overloaded.
+    /// Combines the signals of two events of one request. A destination that has answered either is
+    /// not overloaded.
     pub(super) fn combine(self, other: Self) -> Self {
         match (self, other) {
             (Self::Answered, _) | (_, Self::Answered) => Self::Answered,
@@ -159,7 +175,8 @@ impl LoadSignal<'_> {
 }
 
 impl RequestSlots {
-    /// Creates as many slots as there are whole batches in `max_events`, the sink's limit on events in flight.
+    /// Creates as many slots as there are whole batches in `max_events`, the sink's limit on events
+    /// in flight.
     pub(super) fn for_batches(max_events: usize, batch_size: usize) -> Self {
         let batch_size = batch_size.min(max_events).max(1);
         Self { batch_size, ..Self::new(max_events / batch_size) }
@@ -167,7 +184,8 @@ impl RequestSlots {
 
     /// Creates `concurrency` slots for requests of one event.
     fn new(concurrency: usize) -> Self {
-        // Even an overloaded sink keeps a quarter of its slots, and at least two if it has that many.
+        // Even an overloaded sink keeps a quarter of its slots, and at least two if it has that
+        // many.
         let floor = (concurrency / 4).max(2);
         Self {
             concurrency,
@@ -194,7 +212,8 @@ impl RequestSlots {
         self.batch_size
     }
 
-    /// Whether `failure` is the throttling of a sink that sends batches, for which no event or key is to blame.
+    /// Whether `failure` is the throttling of a sink that sends batches, for which no event or key
+    /// is to blame.
     pub(super) fn is_over_quota(&self, failure: &Failure) -> bool {
         self.batch_size > 1 && failure.kind() == FailureKind::Throttled
     }
@@ -223,8 +242,9 @@ impl RequestSlots {
             .destinations
             .entry(destination.clone())
             .or_insert_with(|| DestinationSlots::new(self.concurrency));
-        // A destination that joins `turns` for a probe is inserted near the front. If each event has its own URL path,
-        // `turns` is as long as the backlog, and the probe would otherwise wait for all of it.
+        // A destination that joins `turns` for a probe is inserted near the front. If each event
+        // has its own URL path, `turns` is as long as the backlog, and the probe would
+        // otherwise wait for all of it.
         if !slots.has_queued() {
             let turn = if is_probe {
                 self.turns.len().min(MAX_TURNS_BEFORE_PROBE)
@@ -236,8 +256,9 @@ impl RequestSlots {
         slots.queue(is_probe).queued.push_back(id);
     }
 
-    /// Estimates how many events the destination accepts at once, which is normally the configured number. While an
-    /// overload has reduced its limit or the sink's, the estimate is cautious: the sink's events now in flight, plus one request.
+    /// Estimates how many events the destination accepts at once, which is normally the configured
+    /// number. While an overload has reduced its limit or the sink's, the estimate is cautious:
+    /// the sink's events now in flight, plus one request.
     pub(super) fn concurrency(&self, destination: &Destination) -> usize {
         let is_reduced = self.limit.is_reduced()
             || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());
@@ -259,7 +280,8 @@ impl RequestSlots {
         });
     }
 
-    /// Empties the queues and frees all slots, after the sink has dropped its requests. The caller pushes the deliveries again.
+    /// Empties the queues and frees all slots, after the sink has dropped its requests. The caller
+    /// pushes the deliveries again.
     pub(super) fn clear(&mut self, now: Instant) {
         self.retain(|_| false);
         for id in Vec::from_iter(self.in_flight.keys().copied()) {
@@ -272,13 +294,14 @@ impl RequestSlots {
         self.destinations.values_mut().for_each(|it| it.limit.reset());
     }
 
-    /// When the next delivery may start that waits for a limit's delay, such as a `Retry-After`, rather than for a free slot.
+    /// When the next delivery may start that waits for a limit's delay, such as a `Retry-After`,
+    /// rather than for a free slot.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.next_due
     }
 
-    /// Offers the deliveries of the next request to `send` until it returns false, and gives one slot to those that it took.
-    /// Returns whether a request was started.
+    /// Offers the deliveries of the next request to `send` until it returns false, and gives one
+    /// slot to those that it took. Returns whether a request was started.
     pub(super) fn start_next(
         &mut self,
         now: Instant,
@@ -321,7 +344,8 @@ impl RequestSlots {
         true
     }
 
-    /// Chooses the next request, and updates `next_due`. Returns the index of its destination in `turns`, and its queue.
+    /// Chooses the next request, and updates `next_due`. Returns the index of its destination in
+    /// `turns`, and its queue.
     fn choose(&mut self, now: Instant) -> Option<(usize, AttemptKind)> {
         let limit = self.limit.concurrency();
         let free = limit.saturating_sub(self.requests_in_flight);
@@ -330,8 +354,8 @@ impl RequestSlots {
             return None;
         }
 
-        // The last of three or more slots goes only to a destination with nothing in flight, so that a slow destination
-        // cannot delay the next event of an idle one.
+        // The last of three or more slots goes only to a destination with nothing in flight, so
+        // that a slow destination cannot delay the next event of an idle one.
         let reserves_last_slot = free == 1
             && limit > 2
             && self.destinations.len() > 1
@@ -360,7 +384,8 @@ impl RequestSlots {
         best
     }
 
-    /// Ends a delivery without adapting the limits, and frees its slot unless the rest of its batch is still in flight.
+    /// Ends a delivery without adapting the limits, and frees its slot unless the rest of its batch
+    /// is still in flight.
     fn release(&mut self, id: DeliveryId) -> Option<SlotRequest> {
         let request = self.in_flight.remove(&id)?;
         let is_last_of_batch =
@@ -375,8 +400,8 @@ impl RequestSlots {
         Some(request)
     }
 
-    /// Ends the deliveries that the sink has sent in one request, and adapts the limits once. The sink may have split the
-    /// batches that were started here.
+    /// Ends the deliveries that the sink has sent in one request, and adapts the limits once. The
+    /// sink may have split the batches that were started here.
     pub(super) fn finish_batch(
         &mut self,
         ids: &[DeliveryId],
@@ -400,7 +425,8 @@ impl RequestSlots {
             slots.has_probe_failed = !matches!(signal, LoadSignal::Answered);
         }
 
-        // After a slow, risky request has wasted the only slot, healthy events get the slot for just as long.
+        // After a slow, risky request has wasted the only slot, healthy events get the slot for
+        // just as long.
         let elapsed = now - request.started_at;
         if self.concurrency == 1
             && request.is_risky
@@ -417,7 +443,8 @@ impl RequestSlots {
                 failure
             }
             LoadSignal::Answered => {
-                // A successful probe points to a rate limit, so the next few failures are counted, as described at the top.
+                // A successful probe points to a rate limit, so the next few failures are counted,
+                // as described at the top.
                 if request.is_probe && slots.last_success_at.is_none() {
                     self.unproven_failures_to_count = MAX_COUNTED_FAILURES;
                 }
@@ -443,15 +470,17 @@ impl RequestSlots {
             _ => return,
         };
 
-        // The request has failed. Unproven destinations may share one rate limit, to which only the sink's limit can adapt.
+        // The request has failed. Unproven destinations may share one rate limit, to which only the
+        // sink's limit can adapt.
         let counts_against_sink =
             self.unproven_failures_to_count > 0 && slots.last_success_at.is_none();
         if counts_against_sink {
             self.unproven_failures_to_count -= 1;
             self.limit.on_overload(failure, now);
         }
-        // The key has failed before and may itself be at fault, so this never costs the destination a parallel request.
-        // If the destination is already down to one request, a counted failure lengthens the delay between its requests.
+        // The key has failed before and may itself be at fault, so this never costs the destination
+        // a parallel request. If the destination is already down to one request, a counted
+        // failure lengthens the delay between its requests.
         if let LoadSignal::RepeatedFailure(_) = signal {
             if slots.repeated_failures_to_count > 0 && slots.limit.concurrency() == 1 {
                 slots.repeated_failures_to_count -= 1;
@@ -460,8 +489,9 @@ impl RequestSlots {
             return;
         }
 
-        // A timeout is no sign of overload if the destination has answered a much newer request, because then only this key hangs.
-        // A request counts as much newer if it started in the second half of the time that this one was waiting.
+        // A timeout is no sign of overload if the destination has answered a much newer request,
+        // because then only this key hangs. A request counts as much newer if it started in
+        // the second half of the time that this one was waiting.
         let has_later_success = slots.last_success_at.is_some_and(|at| at > now - elapsed / 2);
         if failure.kind() == FailureKind::TimedOut && has_later_success {
             return;
@@ -482,7 +512,8 @@ impl RequestSlots {
         slots.is_failing = true;
         slots.limit.apply_retry_after(failure, now);
         slots.consecutive_successes = 0;
-        // An exhausted quota rejects all requests in flight. Those that started under an earlier limit say nothing about this one.
+        // An exhausted quota rejects all requests in flight. Those that started under an earlier
+        // limit say nothing about this one.
         let predates_limit = slots.lowered_at.is_some_and(|at| request.started_at < at);
         if !(is_over_quota && predates_limit) {
             slots.limit.on_overload(failure, now);
@@ -496,8 +527,8 @@ impl RequestSlots {
             Some(OverloadPeriod { first_at, last_at: now, last_failure: failure.clone() });
     }
 
-    /// The latest overload failure, if overloads keep recurring while deliveries wait for a slot. The status shows it as
-    /// the reason for slow delivery.
+    /// The latest overload failure, if overloads keep recurring while deliveries wait for a slot.
+    /// The status shows it as the reason for slow delivery.
     pub(super) fn throttling(&self, now: Instant) -> Option<&Failure> {
         if self.turns.is_empty() {
             return None;
@@ -538,15 +569,15 @@ impl DestinationSlots {
         self.first_attempts.in_flight + self.probes.in_flight
     }
 
-    /// The queue from which the destination's next request comes, or `None` if it may not start one.
-    /// `admits_risky` says whether the sink has room for another risky request.
+    /// The queue from which the destination's next request comes, or `None` if it may not start
+    /// one. `admits_risky` says whether the sink has room for another risky request.
     fn next_attempt(&self, admits_risky: bool) -> Option<AttemptKind> {
         let limit = self.limit.concurrency();
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
         let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
-        // After a probe has failed, each probe has a request of its own. That uses as much of the quota as a full batch, so only
-        // one may be in flight.
+        // After a probe has failed, each probe has a request of its own. That uses as much of the
+        // quota as a full batch, so only one may be in flight.
         let max_probes = if self.has_probe_failed { 1 } else { limit.div_ceil(2) };
         let has_probe = is_ready(&self.probes, max_probes) && admits_risky;
         match (has_first, has_probe) {

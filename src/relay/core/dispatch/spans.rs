@@ -24,7 +24,8 @@ pub(super) struct SinkSpans {
 }
 
 impl SinkSpans {
-    /// Records the span of one event. A successful `outcome` has the record's partition and offset, if the broker gave them.
+    /// Records the span of one event. A successful `outcome` has the record's partition and offset,
+    /// if the broker gave them.
     pub(super) fn record(
         &self,
         event: &RoutedEvent,

@@ -1,6 +1,7 @@
 //! The queue of one lane, and the limit on its events in flight.
 //!
-//! A delivery first *waits* in its lane. The parent module *admits* it when the lane has room, and it may then be sent.
+//! A delivery first *waits* in its lane. The parent module *admits* it when the lane has room, and
+//! it may then be sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,8 +10,9 @@ use tokio::time::Instant;
 
 use crate::sink::{LaneLimit, Pace};
 
-/// A lane that has had no acknowledgement for this long starts with a single event again. By then, the topic's retention
-/// may have deleted the producer's last records, which can make the broker forget the producer.
+/// A lane that has had no acknowledgement for this long starts with a single event again. By then,
+/// the topic's retention may have deleted the producer's last records, which can make the broker
+/// forget the producer.
 pub(super) const SLOW_START_AFTER_IDLE: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]
@@ -22,7 +24,8 @@ pub(super) struct LaneState {
     pub(super) last_ack: Option<Instant>,
     /// The sink cannot send here at the moment.
     pub(super) is_closed: bool,
-    /// The end of the backoff after a failed delivery. The parent module clears it once that time has passed.
+    /// The end of the backoff after a failed delivery. The parent module clears it once that time
+    /// has passed.
     pub(super) paused_until: Option<Instant>,
 }
 

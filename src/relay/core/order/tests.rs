@@ -1,11 +1,14 @@
-//! Tests that a sink's delivery queue keeps each lane in order, with examples and with generated histories.
+//! Tests that a sink's delivery queue keeps each lane in order, with examples and with generated
+//! histories.
 //!
 //! `reset` returns the number of deliveries that were in flight, and `next_due` is the end of the
 //! earliest pause of a lane.
 //!
-//! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery ID.
+//! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery
+//! ID.
 //!
-//! The submodule `partitions` tests the order of a key's events when a topic's partition count changes.
+//! The submodule `partitions` tests the order of a key's events when a topic's partition count
+//! changes.
 
 mod partitions;
 
@@ -166,8 +169,9 @@ fn one_delivery_that_takes_long_does_not_make_the_queue_grow() {
         order.push(id, LANE, OPEN, now);
         send_ready(&mut order);
         order.settle(DeliveryId(id), ACKNOWLEDGED, now);
-        // `deliveries` has an entry for every ID from its oldest delivery to its newest, even for settled ones. Event 0 is
-        // never acknowledged in this loop, so the queue must store it separately once that range exceeds `MAX_ID_SPAN`.
+        // `deliveries` has an entry for every ID from its oldest delivery to its newest, even for
+        // settled ones. Event 0 is never acknowledged in this loop, so the queue must store
+        // it separately once that range exceeds `MAX_ID_SPAN`.
         assert!(order.deliveries.len() <= MAX_ID_SPAN);
     }
     assert_eq!(order.events().collect::<Vec<_>>(), [&0]);
@@ -253,9 +257,11 @@ fn a_window_reservation_is_freed_when_its_last_event_is_settled() {
 fn reports_about_an_earlier_session_are_ignored() {
     let (mut order, now) = slow_start_queue();
     let earlier = order.push(3, LANE, OPEN, now);
-    // The pace `OneByOne` survives `clear`, so the next session sends its events 3 and 4 one at a time.
+    // The pace `OneByOne` survives `clear`, so the next session sends its events 3 and 4 one at a
+    // time.
     order.reset(Pace::OneByOne, now);
-    // Clearing the queue ends the session. Delivery IDs are not reused, so event 3 gets the ID 1 next.
+    // Clearing the queue ends the session. Delivery IDs are not reused, so event 3 gets the ID 1
+    // next.
     order.clear();
     for event in 3..5 {
         order.push(event, LANE, OPEN, now);
@@ -559,7 +565,8 @@ impl Broker {
         self.order.requeue(DeliveryId(id), until);
     }
 
-    /// Receives up to `room` deliveries, and checks each against its lane's pause, limit and order. Returns their number.
+    /// Receives up to `room` deliveries, and checks each against its lane's pause, limit and order.
+    /// Returns their number.
     fn receive(&mut self, room: usize) -> Result<usize, TestCaseError> {
         self.order.resume_due_lanes(self.now);
         let mut taken = 0;
@@ -586,7 +593,8 @@ impl Broker {
         Ok(taken)
     }
 
-    /// Receives and acknowledges all remaining events, and checks that the queue then keeps no state.
+    /// Receives and acknowledges all remaining events, and checks that the queue then keeps no
+    /// state.
     fn finish(mut self) -> Result<(), TestCaseError> {
         loop {
             self.receive(usize::MAX)?;

@@ -1,4 +1,5 @@
-//! Converts between the forms of an event that parking handles, and builds the records of its failures.
+//! Converts between the forms of an event that parking handles, and builds the records of its
+//! failures.
 //!
 //! An event is [`Unsettled`] while it is queued for a sink or in flight, a [`HeldEvent`] while it
 //! waits in memory, and a [`ParkedEvent`] in the store.
@@ -19,8 +20,8 @@ use crate::relay::parked::{
 use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
 
-/// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits behind another event.
-/// `state` is the state that its row will have if it is stored.
+/// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits
+/// behind another event. `state` is the state that its row will have if it is stored.
 pub(super) fn to_held_event(
     cx: &Context<'_>,
     event: Unsettled,
@@ -29,11 +30,13 @@ pub(super) fn to_held_event(
     state: ParkedState,
 ) -> HeldEvent {
     let Unsettled { place, event, share: reservation, refusal: earlier, .. } = event;
-    // Without a new `rejection`, the event's earlier rejection record is normally discarded. A dead letter must keep that record,
-    // because its field `letter` is all that identifies the event as a dead letter.
+    // Without a new `rejection`, the event's earlier rejection record is normally discarded. A dead
+    // letter must keep that record, because its field `letter` is all that identifies the event
+    // as a dead letter.
     let dead_letter_record = earlier.filter(|record| record.letter.is_some()).map(|boxed| *boxed);
     let rejection = rejection.or(dead_letter_record);
-    // A held event is parked once it has waited long enough. The wait counts from the first failure, so that retries do not restart it.
+    // A held event is parked once it has waited long enough. The wait counts from the first
+    // failure, so that retries do not restart it.
     let age =
         rejection.as_ref().map(|record| time_since(cx, record.first_failed_at)).unwrap_or_default();
     HeldEvent {
@@ -48,8 +51,9 @@ pub(super) fn to_held_event(
 
 /// Wraps a row as a held event, whose ID and destination the caller must fill in.
 ///
-/// The row points into a larger read buffer, whose memory `reservation` accounts for. So that this buffer can be freed,
-/// the row is copied if there is room in `held_window`, a separate memory budget for such copies.
+/// The row points into a larger read buffer, whose memory `reservation` accounts for. So that this
+/// buffer can be freed, the row is copied if there is room in `held_window`, a separate memory
+/// budget for such copies.
 pub(super) fn row_to_held_event(
     cx: &Context<'_>,
     row: OutboxEvent,
@@ -93,8 +97,9 @@ pub(super) fn to_parked_event(
         id: event.id.clone(),
         sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.sink_name(sink)),
         destination: event.destination.clone(),
-        // A queue is *keyless* if its single event has no ordering key, or is a dead letter that waits to be sent. Such a
-        // dead letter is stored without its key, or the key's later events would wait for it after a restart.
+        // A queue is *keyless* if its single event has no ordering key, or is a dead letter that
+        // waits to be sent. Such a dead letter is stored without its key, or the key's
+        // later events would wait for it after a restart.
         key: match state {
             ParkedState::Parked if queue.is_keyless(event.place) => None,
             _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
@@ -104,19 +109,21 @@ pub(super) fn to_parked_event(
     }
 }
 
-/// If the event is in doubt, records its current place as in doubt too. `parked skip` warns about the events in doubt, and looks them
-/// up by place. Polling and backfills give a row a new place whenever they read it again, so the command could otherwise miss it.
+/// If the event is in doubt, records its current place as in doubt too. `parked skip` warns about
+/// the events in doubt, and looks them up by place. Polling and backfills give a row a new place
+/// whenever they read it again, so the command could otherwise miss it.
 pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.in_doubt.add_place_if_in_doubt(&held.event, &held.id, held.place);
     }
 }
 
-/// Estimates which stored events are in doubt when a session begins at `start`, because the store does not record that.
+/// Estimates which stored events are in doubt when a session begins at `start`, because the store
+/// does not record that.
 ///
-/// A queue whose first event was rejected as invalid is ignored, because that outcome is certain. After any other
-/// failure, such as a timeout, the broker may have the event. All stored events from the start of the oldest such queue
-/// onward are therefore assumed to be in doubt.
+/// A queue whose first event was rejected as invalid is ignored, because that outcome is certain.
+/// After any other failure, such as a timeout, the broker may have the event. All stored events
+/// from the start of the oldest such queue onward are therefore assumed to be in doubt.
 pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) -> InDoubtEvents {
     let starts_with_invalid_event = |queue: &ParkedQueueSummary| {
         queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_caused_by_event())
@@ -125,8 +132,9 @@ pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) ->
 
     let mut in_doubt = InDoubtEvents::default();
     if let Some(first) = other_queues.map(|queue| queue.first).min() {
-        // Find an upper bound for the places of all stored events. Each either precedes `start`, which `next_row_place`
-        // converts to a place, or is in `content.kept`, the list of stored events that the source may redeliver.
+        // Find an upper bound for the places of all stored events. Each either precedes `start`,
+        // which `next_row_place` converts to a place, or is in `content.kept`, the list of
+        // stored events that the source may redeliver.
         let redeliverable = content.kept.iter().map(|(place, _)| *place);
         let last = redeliverable.fold(start.next_row_place(), Place::max);
         in_doubt.add_range(first, last);
@@ -147,7 +155,8 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
         id,
         events,
     } = summary;
-    // The store applied the current routes to its events before the session, so it names only configured sinks.
+    // The store applied the current routes to its events before the session, so it names only
+    // configured sinks.
     let sink = cx
         .pipeline
         .dispatch
@@ -158,7 +167,8 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
     let age = rejection.as_ref().map(|it| time_since(cx, it.first_failed_at));
     let (failure, since) = match rejection {
         Some(rejection) => (rejection.failure, rejection.first_failed_at),
-        // The queue's first event has not failed itself, so a placeholder says that it waits behind another.
+        // The queue's first event has not failed itself, so a placeholder says that it waits behind
+        // another.
         None => (waiting_behind_failure(), cx.now.wall),
     };
     let cause = Cause { sink, destination, failure, event_id: id, since, age };
@@ -171,7 +181,8 @@ pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
     ordering_hash(&shape.schema, &shape.table, /* parts */ &[])
 }
 
-/// The key whose later events must wait for an event that cannot be routed. If its key is unknown, this is the table-wide key.
+/// The key whose later events must wait for an event that cannot be routed. If its key is unknown,
+/// this is the table-wide key.
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
     if event.has_unknown_key {
@@ -199,7 +210,8 @@ pub(super) fn time_since(cx: &Context<'_>, first_failure: Timestamp) -> Duration
     Duration::try_from_secs_f64(cx.now.wall.seconds_since(first_failure)).unwrap_or_default()
 }
 
-/// Builds an event's rejection record from its `earlier` one and `attempts` further failures. It counts at least one attempt.
+/// Builds an event's rejection record from its `earlier` one and `attempts` further failures. It
+/// counts at least one attempt.
 pub(super) fn rejection_record(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
     Refusal {
         failure: cause.failure.clone(),
@@ -210,8 +222,9 @@ pub(super) fn rejection_record(earlier: Option<&Refusal>, cause: &Cause, attempt
     }
 }
 
-/// Builds the first rejection record of an event that is about to be sent to its dead-letter destination. That delivery
-/// has not failed, so the record has a placeholder failure, and only serves to identify the event as a dead letter.
+/// Builds the first rejection record of an event that is about to be sent to its dead-letter
+/// destination. That delivery has not failed, so the record has a placeholder failure, and only
+/// serves to identify the event as a dead letter.
 pub(super) fn dead_letter_record(
     cx: &Context<'_>,
     letter: &RoutedEvent,

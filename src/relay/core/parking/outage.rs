@@ -14,7 +14,8 @@ use crate::relay::core::context::Context;
 use crate::relay::core::dispatch::SinkDispatcher;
 use crate::relay::core::unsettled::Unsettled;
 
-/// Parking stays suspended for this long after an outage, because the other destinations usually recover moments later.
+/// Parking stays suspended for this long after an outage, because the other destinations usually
+/// recover moments later.
 const RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -52,15 +53,16 @@ impl Parker {
         if !sink.is_unreachable() && !sink.breakers.is_stalled(cx.now.instant) {
             return cx.pipeline.startup_failure.as_ref();
         }
-        // Prefer the sink's own report. Otherwise, search the failures of the events that wait for this sink for one that
-        // means "unavailable" rather than "rejected".
+        // Prefer the sink's own report. Otherwise, search the failures of the events that wait for
+        // this sink for one that means "unavailable" rather than "rejected".
         let mut failures =
             self.queues.groups.failing_causes(sink.index).map(|cause| &cause.failure);
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
-    /// Whether any dead letters are in memory. Unlike other events, they are parked even during an outage. That frees room in the window,
-    /// so the core need not start a lookahead in order to read on.
+    /// Whether any dead letters are in memory. Unlike other events, they are parked even during an
+    /// outage. That frees room in the window, so the core need not start a lookahead in order
+    /// to read on.
     pub(in crate::relay::core) fn will_park_dead_letters(&self, cx: &Context<'_>) -> bool {
         self.queues.holds_dead_letters()
             || cx.pipeline.dispatch.sinks().any(SinkDispatcher::has_unstored_dead_letters)
@@ -90,10 +92,11 @@ impl Parker {
         }
     }
 
-    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no limit.
+    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no
+    /// limit.
     ///
-    /// There is no limit while an operator's request to skip events is pending. That request searches the store, so the
-    /// held events must be written there first.
+    /// There is no limit while an operator's request to skip events is pending. That request
+    /// searches the store, so the held events must be written there first.
     pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
         let is_recovering =
             self.outage.grace_period_ends_at.is_some_and(|until| cx.now.instant < until);

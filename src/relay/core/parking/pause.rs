@@ -1,4 +1,5 @@
-//! Applies an operator's pauses to the sinks, and moves the events of paused sinks out of the other sinks' way.
+//! Applies an operator's pauses to the sinks, and moves the events of paused sinks out of the other
+//! sinks' way.
 //!
 //! A paused sink counts as unreachable, so the rules of an [outage](super::outage) decide whether
 //! its events may be parked.
@@ -30,15 +31,16 @@ impl Parker {
         self.queues.set_paused_sinks(paused_sinks);
     }
 
-    /// Whether the events of paused sinks are being evicted. That is useful only if another sink can deliver meanwhile, or if the
-    /// WAL budget is exceeded.
+    /// Whether the events of paused sinks are being evicted. That is useful only if another sink
+    /// can deliver meanwhile, or if the WAL budget is exceeded.
     pub(in crate::relay::core) fn evicts_paused_events(&self, cx: &Context<'_>) -> bool {
         self.has_store()
             && cx.shutdown.is_connected()
             && (cx.pipeline.dispatch.is_any_reachable() || cx.pipeline.pressure.requires_eviction())
     }
 
-    /// Withdraws the events that are stuck in the clients of paused sinks, and evicts the unsent ones if that is useful.
+    /// Withdraws the events that are stuck in the clients of paused sinks, and evicts the unsent
+    /// ones if that is useful.
     pub(super) fn drain_paused_sinks(&mut self, cx: &mut Context<'_>) {
         let evicts = self.evicts_paused_events(cx);
         for index in cx.pipeline.dispatch.indexes() {

@@ -1,4 +1,5 @@
-//! Takes unsent events back from the sinks, so that they neither overtake a failed event nor fill the window.
+//! Takes unsent events back from the sinks, so that they neither overtake a failed event nor fill
+//! the window.
 //!
 //! The parker recalls and evicts events after rejections, and periodically. A few retried events
 //! stay queued as test events, to show when their destination has recovered.
@@ -12,7 +13,8 @@ use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 
 impl Parker {
-    /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination is blocked.
+    /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination
+    /// is blocked.
     pub(in crate::relay::core) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
@@ -27,7 +29,8 @@ impl Parker {
                 if queues.must_recall(unsettled.queue(), unsettled.origin, unsettled.place) {
                     return true;
                 }
-                // A resent event is also recalled if the resend has paused its key, or no longer wants the event.
+                // A resent event is also recalled if the resend has paused its key, or no longer
+                // wants the event.
                 let Origin::Resent(ticket) = unsettled.origin else { return false };
                 resend.must_withhold(ticket, unsettled.event.ordering_key)
             };
@@ -37,19 +40,21 @@ impl Parker {
         }
     }
 
-    /// Decides what becomes of a recalled event. `reason` is the failure of its destination, or `None` if the event was
-    /// recalled because of an earlier one of its key.
+    /// Decides what becomes of a recalled event. `reason` is the failure of its destination, or
+    /// `None` if the event was recalled because of an earlier one of its key.
     fn on_recalled(&mut self, cx: &mut Context<'_>, event: Unsettled, reason: Option<Failure>) {
         if let Some(failure) = reason {
             return self.on_rejected(cx, event, failure, FailureOrigin::BlockedDestination);
         }
         match event.origin {
             Origin::Live { .. } | Origin::Held { .. } => {
-                // The event is held in the group that blocks its key. If there is no such group, it is sent after all.
+                // The event is held in the group that blocks its key. If there is no such group, it
+                // is sent after all.
                 let group = self.group_of_key(&event.event, event.place);
                 self.hold_or_send(cx, event, group);
             }
-            // The event is still in the store, so its queue only has to note that it must be loaded again.
+            // The event is still in the store, so its queue only has to note that it must be loaded
+            // again.
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
             // The resend is told that its event was not sent.
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
@@ -59,8 +64,9 @@ impl Parker {
         }
     }
 
-    /// Evicts the events of unreachable sinks once they threaten to fill the window, stall the source or delay a stop.
-    /// During a total outage, that would help no other sink, so it is done only under WAL pressure.
+    /// Evicts the events of unreachable sinks once they threaten to fill the window, stall the
+    /// source or delay a stop. During a total outage, that would help no other sink, so it is
+    /// done only under WAL pressure.
     pub(super) fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
         let has_wal_pressure = cx.pipeline.pressure.requires_eviction();
         let can_park = self.has_store() && !self.queues.store.is_full();
@@ -73,8 +79,9 @@ impl Parker {
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
-            // Once an eviction has begun, it is repeated until the sink recovers, because the events that were in flight
-            // return to their lanes only later. `evict_all` returns `None` for a reachable sink.
+            // Once an eviction has begun, it is repeated until the sink recovers, because the
+            // events that were in flight return to their lanes only later. `evict_all`
+            // returns `None` for a reachable sink.
             if (is_urgent || sink.is_evicting())
                 && let Some((events, failure)) = sink.evict_all(cx.now.instant)
             {
@@ -85,10 +92,12 @@ impl Parker {
         }
     }
 
-    /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After` has ended.
+    /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After`
+    /// has ended.
     ///
-    /// It also frees the window from a hanging broker. Under WAL pressure, or if a sink has over a quarter of a full
-    /// window, that sink's client gives back the timed-out events of its stalled partitions, so that they can be parked.
+    /// It also frees the window from a hanging broker. Under WAL pressure, or if a sink has over a
+    /// quarter of a full window, that sink's client gives back the timed-out events of its
+    /// stalled partitions, so that they can be parked.
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
         let is_half_full = self.is_half_full(cx);
@@ -119,12 +128,14 @@ impl Parker {
                 continue;
             }
 
-            // A held event is not parked while it serves as a test event, so it holds back the confirmed position. That is
-            // harmless only in a total outage without WAL pressure, when it would not be parked anyway.
+            // A held event is not parked while it serves as a test event, so it holds back the
+            // confirmed position. That is harmless only in a total outage without WAL
+            // pressure, when it would not be parked anyway.
             let may_test_with_held =
                 self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
-            // A stop, and an operator's request such as `parked skip`, wait until all running retries have ended. A test event is such
-            // a retry and would delay them, so no test event stays queued then.
+            // A stop, and an operator's request such as `parked skip`, wait until all running
+            // retries have ended. A test event is such a retry and would delay them, so
+            // no test event stays queued then.
             let may_test = cx.shutdown.is_running() && !self.has_request();
             // Test events may take at most a quarter of the window, but a single one is always
             // allowed.
@@ -159,7 +170,8 @@ impl Parker {
             for (event, failure) in evicted {
                 self.on_rejected(cx, event, failure, FailureOrigin::OpenBreaker);
             }
-            // The evicted events now block their keys, so take back the later events of those keys too.
+            // The evicted events now block their keys, so take back the later events of those keys
+            // too.
             self.recall_blocked(cx);
         }
     }

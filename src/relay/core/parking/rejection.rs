@@ -37,15 +37,17 @@ use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED_CODE, Undeliverable}
 pub(super) enum FailureOrigin {
     /// The broker has rejected this very event, this many times. The number is at least 1.
     OwnAttempts(u32),
-    /// The event was taken back unsent, because its destination or its whole sink is blocked or paused.
+    /// The event was taken back unsent, because its destination or its whole sink is blocked or
+    /// paused.
     BlockedDestination,
     /// The event was taken back unsent, because a circuit breaker is open.
     OpenBreaker,
 }
 
 impl FailureOrigin {
-    /// How many attempts to add to the event's rejection record. A blocked destination counts as one rejection, although
-    /// the event was not sent. An open breaker, which is the relay's own decision, counts as none.
+    /// How many attempts to add to the event's rejection record. A blocked destination counts as
+    /// one rejection, although the event was not sent. An open breaker, which is the relay's
+    /// own decision, counts as none.
     fn counted_attempts(self) -> u32 {
         match self {
             Self::OwnAttempts(attempts) => attempts,
@@ -64,7 +66,8 @@ impl Parker {
         failure: Failure,
         failure_origin: FailureOrigin,
     ) {
-        // An unsent event of a paused sink waits for the pause, whatever else is wrong with its destination.
+        // An unsent event of a paused sink waits for the pause, whatever else is wrong with its
+        // destination.
         let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let pause = cx.pipeline.dispatch.sink_mut(unsettled.event.sink).pause_failure();
         let (failure, waits_for_pause) = match pause {
@@ -77,7 +80,8 @@ impl Parker {
         }
 
         if unsettled.origin == Origin::LookaheadProbe {
-            // The lookahead sent this event only to test its destination, and tries it again unless the event is invalid.
+            // The lookahead sent this event only to test its destination, and tries it again unless
+            // the event is invalid.
             if !failure.is_caused_by_event() {
                 self.outage.rejected_probes.push(unsettled);
             }
@@ -97,9 +101,11 @@ impl Parker {
         );
         let number = unsettled.origin.number();
         if let Some(number) = number {
-            // If the event belongs to a retry, that retry must learn that it has left the sink undelivered.
+            // If the event belongs to a retry, that retry must learn that it has left the sink
+            // undelivered.
             self.queues.on_recalled(unsettled.origin, unsettled.place);
-            // If an operator skipped the event while it was in flight, the store has a row that says so, and it is settled.
+            // If an operator skipped the event while it was in flight, the store has a row that
+            // says so, and it is settled.
             if self.settle_if_stored(cx, number, unsettled.place, &unsettled.event.id) {
                 return;
             }
@@ -114,8 +120,9 @@ impl Parker {
             // A pause must not use up `max_attempts`.
             rejection.attempts = unsettled.refusal.as_ref().map_or(0, |earlier| earlier.attempts);
         }
-        // Setting `cause.age` gives the key a backoff of its own, which grows with the time since the first failure. A key deserves
-        // that only if it has failed itself: either this event was sent and rejected, or the key's last attempted event was, which
+        // Setting `cause.age` gives the key a backoff of its own, which grows with the time since
+        // the first failure. A key deserves that only if it has failed itself: either this
+        // event was sent and rejected, or the key's last attempted event was, which
         // the circuit breakers remember.
         let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
         let has_key_failed = was_attempted || breakers.has_key_failed(&unsettled.event);
@@ -150,7 +157,8 @@ impl Parker {
         if let Origin::Stored { retry } = unsettled.origin {
             return self.reject_stored(cx, retry, unsettled.place, state, cause, rejection);
         }
-        // Only live and held events remain, and both have a number. One without a state is discarded.
+        // Only live and held events remain, and both have a number. One without a state is
+        // discarded.
         let Some(number) = number else { return };
         let Some(state) = state else { return self.settle_source_event(cx, number) };
 
@@ -166,8 +174,9 @@ impl Parker {
             convert::to_held_event(cx, unsettled, number, Some(rejection), state),
             cause,
         );
-        // Several rejections in a row block the destination. This rejection is not counted while other events are in flight to that
-        // destination, because they may yet show that it works.
+        // Several rejections in a row block the destination. This rejection is not counted while
+        // other events are in flight to that destination, because they may yet show that it
+        // works.
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_in_flight_to(&destination)
         {
             self.queues.count_rejection(queue, destination);
@@ -176,8 +185,9 @@ impl Parker {
 
     /// Sends an event to its dead-letter destination.
     ///
-    /// A stored event is sent only after the store has recorded that it is a dead letter. Otherwise, a restart could retry
-    /// it at its original destination, which may already have the later events of its key.
+    /// A stored event is sent only after the store has recorded that it is a dead letter.
+    /// Otherwise, a restart could retry it at its original destination, which may already have
+    /// the later events of its key.
     fn send_dead_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
             // The event's copy in the store, if it has one, is now out of date.
@@ -188,7 +198,8 @@ impl Parker {
                     .with_refusal(Some(rejection)),
             );
         }
-        // The next store job that deletes delivered rows also records the new dead letters. For its key, the event is done.
+        // The next store job that deletes delivered rows also records the new dead letters. For its
+        // key, the event is done.
         self.new_dead_letters.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
         self.may_retry = true;
@@ -215,8 +226,9 @@ impl Parker {
         self.on_held_unroutable(cx, event, held);
     }
 
-    /// Applies the policy to an event in memory that cannot be routed, unless it must first wait for a schema refresh.
-    /// `held` is the same event, with its time of arrival and any earlier rejection record.
+    /// Applies the policy to an event in memory that cannot be routed, unless it must first wait
+    /// for a schema refresh. `held` is the same event, with its time of arrival and any earlier
+    /// rejection record.
     pub(super) fn on_held_unroutable(
         &mut self,
         cx: &mut Context<'_>,
@@ -229,7 +241,8 @@ impl Parker {
         if let Some(cause) =
             schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
         {
-            // The event must wait for the refresh, which is no attempt. `rejection_record` counts one even for 0, so the count is reset.
+            // The event must wait for the refresh, which is no attempt. `rejection_record` counts
+            // one even for 0, so the count is reset.
             let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
             let rejection = Some(Refusal { attempts: 0, ..rejection });
             return self.hold(
@@ -249,7 +262,8 @@ impl Parker {
             SampledOutcome::Refused,
             &cause.failure.to_string(),
         );
-        // No broker is involved in a routing failure, so the event is blamed, which lets `run --skip` discard it.
+        // No broker is involved in a routing failure, so the event is blamed, which lets `run
+        // --skip` discard it.
         let is_event_invalid = true;
         let attempts = 1;
         let state = self.apply_policy(cx, &row, route, &cause, is_event_invalid, attempts);
@@ -267,7 +281,8 @@ impl Parker {
         );
     }
 
-    /// Applies the policy to a stored event that cannot be routed, unless it must first wait for a schema refresh.
+    /// Applies the policy to a stored event that cannot be routed, unless it must first wait for a
+    /// schema refresh.
     pub(super) fn on_stored_unroutable(
         &mut self,
         cx: &mut Context<'_>,
@@ -276,8 +291,9 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
-        // A schema's rejection is final only after a refresh that began after the relay read the event. The time of that read is not
-        // stored, so use a time that cannot be earlier: the later of the event's first failure and this session's start (`opened_at`).
+        // A schema's rejection is final only after a refresh that began after the relay read the
+        // event. The time of that read is not stored, so use a time that cannot be earlier:
+        // the later of the event's first failure and this session's start (`opened_at`).
         let failed_at = earlier.and_then(|record| {
             cx.now.instant.checked_sub(convert::time_since(cx, record.first_failed_at))
         });
@@ -304,8 +320,9 @@ impl Parker {
         self.reject_stored(cx, retry, place, state, cause, rejection);
     }
 
-    /// Decides the state of a failed event, and updates the metrics. Returns `None` if the event is discarded, as its
-    /// route or `run --skip` demands. The latter applies only if the event itself is at fault (`is_event_invalid`).
+    /// Decides the state of a failed event, and updates the metrics. Returns `None` if the event is
+    /// discarded, as its route or `run --skip` demands. The latter applies only if the event
+    /// itself is at fault (`is_event_invalid`).
     fn apply_policy(
         &self,
         cx: &mut Context<'_>,
@@ -338,18 +355,21 @@ impl Parker {
                 cx.receipts.add_discarded(row, cx.now, || dropped_by(route, failure.error_code()));
                 None
             }
-            // The store is unusable until an operator acts, so the event can be neither parked nor stored as dead.
+            // The store is unusable until an operator acts, so the event can be neither parked nor
+            // stored as dead.
             _ if matches!(self.storage, Storage::Unavailable(_)) => Some(ParkedState::Halted),
             (RejectionPolicy::DeadLetter(_), true) => {
-                // A dead letter is sent under this pseudo-route. If it is rejected too, it must not be counted twice.
+                // A dead letter is sent under this pseudo-route. If it is rejected too, it must not
+                // be counted twice.
                 if route != Some(RouteIndex::DEAD_LETTER) {
                     metrics.events_dead.inc();
                 }
                 Some(ParkedState::Dead)
             }
             (RejectionPolicy::Halt, _) => Some(ParkedState::Halted),
-            // After `max_attempts`, an invalid event becomes a dead letter, and the later events of its key pass it. An outage,
-            // a missing topic or the lack of a matching route (`UNMATCHED_CODE`) is no reason to break the order like that.
+            // After `max_attempts`, an invalid event becomes a dead letter, and the later events of
+            // its key pass it. An outage, a missing topic or the lack of a matching
+            // route (`UNMATCHED_CODE`) is no reason to break the order like that.
             _ if failure.is_caused_by_event()
                 && failure.error_code() != Some(UNMATCHED_CODE)
                 && self.has_store()
@@ -366,7 +386,8 @@ impl Parker {
         }
     }
 
-    /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait behind it.
+    /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait
+    /// behind it.
     fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
         match event.state {
             ParkedState::Dead if self.has_store() => self.queues.hold_dead_letter(queue, event),
@@ -378,7 +399,8 @@ impl Parker {
                 cx.acks.settle(event.number);
             }
             state => {
-                // Only poison events are logged individually. A blocked destination is logged once, when it begins to fail.
+                // Only poison events are logged individually. A blocked destination is logged once,
+                // when it begins to fail.
                 if state == ParkedState::Halted && cause.failure.class() == FailureClass::Poison {
                     let Cause { destination, failure: reason, event_id: event, .. } = &cause;
                     let fix = reason.known_fix().unwrap_or("");
@@ -400,7 +422,8 @@ impl Parker {
         rejection: Refusal,
     ) {
         match state {
-            // Settling a stored event schedules the deletion of its row, unless it is listed in `new_dead_letters`.
+            // Settling a stored event schedules the deletion of its row, unless it is listed in
+            // `new_dead_letters`.
             None => self.queues.on_settled(Origin::Stored { retry }, place),
             Some(ParkedState::Dead) => {
                 self.new_dead_letters.push((place, rejection));
@@ -414,8 +437,9 @@ impl Parker {
     }
 }
 
-/// Returns the pending dead letter of an unroutable event, if a schema refresh may yet allow it to be sent. Without it, the event
-/// would be retried at its original destination, after the later events of its key.
+/// Returns the pending dead letter of an unroutable event, if a schema refresh may yet allow it to
+/// be sent. Without it, the event would be retried at its original destination, after the later
+/// events of its key.
 fn remaining_dead_letter(
     event: &Undeliverable,
     earlier: Option<&Refusal>,
@@ -423,8 +447,8 @@ fn remaining_dead_letter(
     if event.provisional.is_some() { earlier?.letter.clone() } else { None }
 }
 
-/// Records a receipt if the event is being stored as dead. Its stored row is no lasting proof of the outcome, because an
-/// operator may delete it.
+/// Records a receipt if the event is being stored as dead. Its stored row is no lasting proof of
+/// the outcome, because an operator may delete it.
 fn record_receipt_if_dead(
     cx: &mut Context<'_>,
     row: &OutboxEvent,
@@ -458,7 +482,8 @@ fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
         failure,
         event_id: id.clone(),
         since: cx.now.wall,
-        // This age selects the longest backoff, because only a reload or a new schema version can change the outcome.
+        // This age selects the longest backoff, because only a reload or a new schema version can
+        // change the outcome.
         age: Some(Duration::MAX),
     }
 }

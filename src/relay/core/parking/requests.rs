@@ -32,7 +32,8 @@ use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
 
-/// How long a request waits for pending writes and retries. After that it applies to what is stored.
+/// How long a request waits for pending writes and retries. After that it applies to what is
+/// stored.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -86,8 +87,9 @@ impl Parker {
         }
     }
 
-    /// Counts the events in memory that have one of the filter's IDs. In the answer, `waiting` counts the held events.
-    /// `events` counts those that are with a sink, or are settled but have no stored receipt yet.
+    /// Counts the events in memory that have one of the filter's IDs. In the answer, `waiting`
+    /// counts the held events. `events` counts those that are with a sink, or are settled but
+    /// have no stored receipt yet.
     fn locate(&self, cx: &Context<'_>, filter: &ParkedFilter) -> ParkedAnswer {
         let with_sinks = cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events);
         let with_sinks = with_sinks.filter(|routed| {
@@ -126,7 +128,8 @@ impl Parker {
         let selects_events = *request != ParkedRequest::Refresh;
         let is_overdue = cx.now.instant >= *deadline;
 
-        // A retry that is in flight to an unreachable broker would not end in time, so take it back from the sink's client.
+        // A retry that is in flight to an unreachable broker would not end in time, so take it back
+        // from the sink's client.
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::withdraw_retries);
         }
@@ -134,14 +137,15 @@ impl Parker {
         self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
 
-        // A request that selects events also waits for the running delivery attempts. Their events have left the queues and
-        // may not be in the store, so the request would miss them.
+        // A request that selects events also waits for the running delivery attempts. Their events
+        // have left the queues and may not be in the store, so the request would miss them.
         let is_busy = self.queues.has_store_job() || (selects_events && self.queues.is_retrying());
         if (is_overdue || !is_busy)
             && let Some(pending) = &mut self.request
         {
             pending.flush_deadline = None;
-            // A skip also applies to selected events that are still in memory. `filter.held` lists them for the later phases.
+            // A skip also applies to selected events that are still in memory. `filter.held` lists
+            // them for the later phases.
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
                 let selected = self
                     .queues
@@ -153,15 +157,17 @@ impl Parker {
         }
     }
 
-    /// Takes the store's answer, which has the places that the request affected and the store's content afterwards.
-    /// Returns the reply for the operator, or `None` if no request was pending.
+    /// Takes the store's answer, which has the places that the request affected and the store's
+    /// content afterwards. Returns the reply for the operator, or `None` if no request was
+    /// pending.
     pub(super) fn complete_request(
         &mut self,
         cx: &mut Context<'_>,
         result: Result<(Vec<Place>, StoreContent), Failure>,
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
-        // A failed retry or skip may have committed nevertheless. The flag makes the queues count as stale, so that a refresh follows.
+        // A failed retry or skip may have committed nevertheless. The flag makes the queues count
+        // as stale, so that a refresh follows.
         if result.is_err() && request != ParkedRequest::Refresh {
             self.queues.has_uncertain_change = true;
         }
@@ -193,8 +199,8 @@ impl Parker {
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
         let events = content.totals.events;
         let keys = content.queues.len() as u64;
-        // Correct the estimate of how full the store is. The queues count the parked events themselves, so they need only the number of
-        // dead letters and the total size.
+        // Correct the estimate of how full the store is. The queues count the parked events
+        // themselves, so they need only the number of dead letters and the total size.
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
             self.reconcile_without_skips(cx, content);
@@ -202,7 +208,8 @@ impl Parker {
         ParkedAnswer { events, keys, ..ParkedAnswer::default() }
     }
 
-    /// Retries the keys that the store has selected. `first_places` has the place of each key's first stored event.
+    /// Retries the keys that the store has selected. `first_places` has the place of each key's
+    /// first stored event.
     fn complete_retry(
         &mut self,
         cx: &mut Context<'_>,
@@ -212,7 +219,8 @@ impl Parker {
         let selected_queues =
             content.queues.iter().filter(|queue| first_places.contains(&queue.first));
         let keys = first_places.len() as u64;
-        // A selected key may be missing from the summary of the queues, but it has at least one event.
+        // A selected key may be missing from the summary of the queues, but it has at least one
+        // event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(events, keys, ?answer, "retrying parked events at an operator's request");
@@ -221,15 +229,16 @@ impl Parker {
             format!("an operator retried {}", counted(answer.events, "parked event")),
         );
 
-        // A sink would otherwise reject the events from its cache of earlier rejections, without asking the broker.
+        // A sink would otherwise reject the events from its cache of earlier rejections, without
+        // asking the broker.
         cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::end_backoffs);
         self.reconcile_without_skips(cx, content);
         self.queues.retry_now(first_places, cx.now.instant);
         answer
     }
 
-    /// Applies a skip to the queues, and counts its events. `stored` has the rows that the store has skipped, and `held`
-    /// has the selected events in memory.
+    /// Applies a skip to the queues, and counts its events. `stored` has the rows that the store
+    /// has skipped, and `held` has the selected events in memory.
     fn complete_skip(
         &mut self,
         cx: &mut Context<'_>,
@@ -240,13 +249,15 @@ impl Parker {
         let unstored = self.reconcile(cx, content, &stored, held);
         let events = (stored.len() + unstored.len()) as u64;
 
-        // Rows await removal once they are delivered. If one of them was skipped, the skip came too late.
+        // Rows await removal once they are delivered. If one of them was skipped, the skip came too
+        // late.
         for place in self.queues.rows_awaiting_removal() {
             if stored.contains(&place) {
                 self.stored_in_doubt.add_place(place);
             }
         }
-        // The parker tracks the doubts about stored events, and each sink those about the events that it has transmitted.
+        // The parker tracks the doubts about stored events, and each sink those about the events
+        // that it has transmitted.
         let is_in_doubt = |place: &Place| {
             self.stored_in_doubt.contains(*place)
                 || cx.pipeline.dispatch.sinks().any(|sink| sink.in_doubt.contains(*place))
@@ -258,9 +269,11 @@ impl Parker {
     /// Takes skipped events from the sinks, which would otherwise send them.
     fn cancel_deliveries(&mut self, cx: &mut Context<'_>, skipped: &HashSet<Place>) {
         for index in cx.pipeline.dispatch.indexes() {
-            // After a configuration change, two events can have the same place. Cancelling the wrong stored event or
-            // lookahead probe is harmless, because it is read again. An event from the source would be lost, so its ID must
-            // match too: `barrier_if_stored` returns `Some` only if the store has a row with both this place and this ID.
+            // After a configuration change, two events can have the same place. Cancelling the
+            // wrong stored event or lookahead probe is harmless, because it is read
+            // again. An event from the source would be lost, so its ID must match too:
+            // `barrier_if_stored` returns `Some` only if the store has a row with both this place
+            // and this ID.
             let is_skipped = |unsettled: &Unsettled| {
                 skipped.contains(&unsettled.place)
                     && match unsettled.origin {
@@ -289,10 +302,12 @@ impl Parker {
         self.reconcile(cx, content, &skipped, skipped_held);
     }
 
-    /// Updates the queues to match the store's content, after the rows in `skipped` and the held events in `skipped_held`
-    /// were skipped. Settles those held events, and returns the places of the ones that the store has not recorded.
+    /// Updates the queues to match the store's content, after the rows in `skipped` and the held
+    /// events in `skipped_held` were skipped. Settles those held events, and returns the places
+    /// of the ones that the store has not recorded.
     ///
-    /// For example, an oversized event is stored as a reference to its outbox row, so it cannot be stored if that row is gone.
+    /// For example, an oversized event is stored as a reference to its outbox row, so it cannot be
+    /// stored if that row is gone.
     fn reconcile(
         &mut self,
         cx: &mut Context<'_>,
@@ -318,7 +333,8 @@ impl Parker {
 
         let is_skipped = |held: &HeldEvent| skipped_held.contains(&event_name(held));
         let mut unstored = Vec::new();
-        // The queues return the held events that no longer wait, because they were skipped or the store now has them.
+        // The queues return the held events that no longer wait, because they were skipped or the
+        // store now has them.
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.acks.settle(event.number);

@@ -1,7 +1,8 @@
 //! Tells a [resend](crate::relay::core::resend) which blocked keys are worth waiting for.
 //!
-//! A resent event never overtakes the waiting events of its key. If those need an operator, the resend omits the key. After an
-//! outage, however, every active key can have parked events, and the relay delivers them without help.
+//! A resent event never overtakes the waiting events of its key. If those need an operator, the
+//! resend omits the key. After an outage, however, every active key can have parked events, and the
+//! relay delivers them without help.
 
 use std::collections::HashSet;
 
@@ -33,8 +34,8 @@ impl Parker {
     }
 }
 
-/// Whether the key of `queue` only waits for an outage to end, or for its turn in the catch-up. `is_down` says whether
-/// the destination of a cause accepts no events at all.
+/// Whether the key of `queue` only waits for an outage to end, or for its turn in the catch-up.
+/// `is_down` says whether the destination of a cause accepts no events at all.
 fn is_blocked_by_outage(
     queues: &Queues,
     queue: QueueId,
@@ -50,8 +51,9 @@ fn is_blocked_by_outage(
     if cause.sink.is_none() {
         return false;
     }
-    // This error code means that the key's first parked event was never attempted: it only waited behind an earlier event, which has
-    // since left the queue. A session that starts during a catch-up finds such keys, and nothing suggests that they need an operator.
+    // This error code means that the key's first parked event was never attempted: it only waited
+    // behind an earlier event, which has since left the queue. A session that starts during a
+    // catch-up finds such keys, and nothing suggests that they need an operator.
     let is_untried = cause.failure.error_code() == Some(BEHIND_EARLIER_EVENT);
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
@@ -80,11 +82,13 @@ mod tests {
     #[test]
     fn a_resend_does_not_wait_for_a_deferred_key() {
         let now = Instant::now();
-        // Each fixture has one parked key. Its destination is still failing in the first, and has recovered in the second.
+        // Each fixture has one parked key. Its destination is still failing in the first, and has
+        // recovered in the second.
         let during_outage = ParkedKey::failing(Failure::transient("connection refused"), now);
         for ParkedKey { mut queues, queue, group } in [during_outage, ParkedKey::after_outage(now)]
         {
-            // Neither fixture has a failure of unknown scope, so the answer of `is_down` does not matter.
+            // Neither fixture has a failure of unknown scope, so the answer of `is_down` does not
+            // matter.
             let is_down = |_: &Cause| false;
             assert!(is_blocked_by_outage(&queues, queue, group, is_down));
             queues.deferred.insert(queue);

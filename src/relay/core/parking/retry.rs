@@ -5,7 +5,8 @@
 //! once the stored ones are delivered and removed. Every event of a retry is reported back to the
 //! queues as settled, rejected or recalled.
 //!
-//! The routes may have changed since an event failed, so it may now be dropped, or belong to another sink's queue.
+//! The routes may have changed since an event failed, so it may now be dropped, or belong to
+//! another sink's queue.
 
 use tracing::warn;
 
@@ -22,14 +23,16 @@ use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, Routed, Undeliverable};
 
 impl Parker {
-    /// Starts the retries that are due. Held events are sent at once, and stored ones are first requested from the store.
+    /// Starts the retries that are due. Held events are sent at once, and stored ones are first
+    /// requested from the store.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {
             return;
         }
-        // Delivered rows are normally deleted from the store on the core's periodic tick. Delete them now if an operator's request or many
-        // keys are waiting for the deletion. A key cannot start its next page until its delivered rows are gone.
+        // Delivered rows are normally deleted from the store on the core's periodic tick. Delete
+        // them now if an operator's request or many keys are waiting for the deletion. A
+        // key cannot start its next page until its delivered rows are gone.
         if self.has_request() || self.queues.is_removal_urgent() {
             self.remove_delivered();
         }
@@ -54,7 +57,8 @@ impl Parker {
         }
     }
 
-    /// Handles the store's answer to a removal of delivered rows, and sends the held events that waited behind them.
+    /// Handles the store's answer to a removal of delivered rows, and sends the held events that
+    /// waited behind them.
     pub(super) fn on_removed(
         &mut self,
         cx: &mut Context<'_>,
@@ -62,9 +66,11 @@ impl Parker {
         barrier: Option<Position>,
     ) {
         let released = self.queues.on_removed(deleted_rows);
-        // A failover that undid the removal would make the relay send the removed events again, after the newer events of their keys.
-        // The newer events must then be repeated too, so they stay unconfirmed until the removal is durable. The barrier applies from the
-        // first released event on, or from the next event that the source sends if none was released.
+        // A failover that undid the removal would make the relay send the removed events again,
+        // after the newer events of their keys. The newer events must then be repeated too,
+        // so they stay unconfirmed until the removal is durable. The barrier applies from the
+        // first released event on, or from the next event that the source sends if none was
+        // released.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
                 Some(first) => cx.acks.add_barrier(first, barrier),
@@ -90,7 +96,8 @@ impl Parker {
             ..
         } = held;
         let origin = Origin::Held { number, retry };
-        // If the event has become a dead letter, this makes the router choose its dead-letter destination.
+        // If the event has become a dead letter, this makes the router choose its dead-letter
+        // destination.
         let dead_letter_cause = rejection.as_ref().and_then(Refusal::dead_letter_cause);
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
@@ -99,11 +106,14 @@ impl Parker {
                         Unsettled::new(event, place, origin, reservation).with_refusal(rejection);
                     let queue = event.queue();
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
-                        // `group_of` is `Some` if the event's key has been blocked again, and the event is then held. Otherwise it is sent,
-                        // even to a failing destination, because retries are how the relay learns of a recovery.
+                        // `group_of` is `Some` if the event's key has been blocked again, and the
+                        // event is then held. Otherwise it is sent, even to
+                        // a failing destination, because retries are how the relay learns of a
+                        // recovery.
                         return self.hold_or_send(cx, event, self.queues.group_of(queue));
                     };
-                    // An event in another queue must go first. This one has not failed itself, so it waits with that queue's cause.
+                    // An event in another queue must go first. This one has not failed itself, so
+                    // it waits with that queue's cause.
                     self.queues.on_recalled(origin, place);
                     let own_rejection = None;
                     let held = convert::to_held_event(
@@ -150,7 +160,8 @@ impl Parker {
     ) {
         let ParkedEvent { place, event, transaction, refusal: rejection, id, .. } = stored;
         let origin = Origin::Stored { retry };
-        // The event stays stored if its key has abandoned this retry, as happens when an earlier event of the page cannot be routed.
+        // The event stays stored if its key has abandoned this retry, as happens when an earlier
+        // event of the page cannot be routed.
         if self.queues.must_recall(queue, origin, place) {
             return self.queues.on_recalled(origin, place);
         }
@@ -158,12 +169,14 @@ impl Parker {
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
                 Routed::Deliver(event) => {
-                    // Events from the store take none of the window's bytes, so their reservation is empty.
+                    // Events from the store take none of the window's bytes, so their reservation
+                    // is empty.
                     let event = Unsettled::new(event, place, origin, WindowReservation::default());
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
                         return cx.send(event.with_refusal(rejection));
                     };
-                    // An event in another queue must go first, so this one stays stored as if it had failed with the same cause.
+                    // An event in another queue must go first, so this one stays stored as if it
+                    // had failed with the same cause.
                     return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
                 }
                 Routed::Undeliverable(event) => {
@@ -177,8 +190,8 @@ impl Parker {
         self.settle(cx, origin, place);
     }
 
-    /// If a queue other than `current_queue` has an event that must precede this one, returns why that queue is blocked.
-    /// An example is an earlier event of the same key that has no route.
+    /// If a queue other than `current_queue` has an event that must precede this one, returns why
+    /// that queue is blocked. An example is an earlier event of the same key that has no route.
     fn predecessor_cause(&self, current_queue: QueueId, event: &Unsettled) -> Option<Cause> {
         // The event must also wait behind those of its table whose keys are unknown.
         let table_wide_key = Some(convert::table_wide_key(&event.event));
@@ -191,7 +204,8 @@ impl Parker {
         self.queues.groups.cause(group).cloned()
     }
 
-    /// Records that the current routes drop an event that was waiting. `route` is `None` if no route matches it.
+    /// Records that the current routes drop an event that was waiting. `route` is `None` if no
+    /// route matches it.
     fn record_drop(
         &mut self,
         cx: &mut Context<'_>,
@@ -219,8 +233,9 @@ impl Parker {
 
 /// Replaces a misleading "too large" error of a stored event.
 ///
-/// An oversized event is parked without its large values, which the store reads from the outbox row for a retry. If the
-/// event now fits the size limit and still lacks a value, the real problem is that the store could not read that row.
+/// An oversized event is parked without its large values, which the store reads from the outbox row
+/// for a retry. If the event now fits the size limit and still lacks a value, the real problem is
+/// that the store could not read that row.
 fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliverable {
     let shape = &event.event.shape;
     let tuple = &event.event.tuple;

@@ -1,4 +1,5 @@
-//! Makes an event that matches no loaded schema wait until the schemas are refreshed from the registry.
+//! Makes an event that matches no loaded schema wait until the schemas are refreshed from the
+//! registry.
 //!
 //! The application may have registered a new version moments ago, so the event must not be dropped
 //! or dead-lettered on the strength of outdated ones. The [`Parker`] calls [`request_refresh`]
@@ -19,12 +20,14 @@ use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
 use crate::relay::parked::Refusal;
 use crate::routing::{SCHEMA_CODES, Undeliverable};
 
-/// Waiting events are retried when a refresh ends, and also at this interval. A retry skips any key whose events the store is reading
-/// or writing at that moment, and without the periodic retry such a key would keep waiting.
+/// Waiting events are retried when a refresh ends, and also at this interval. A retry skips any key
+/// whose events the store is reading or writing at that moment, and without the periodic retry such
+/// a key would keep waiting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests a refresh of the event's schemas, unless they were already refreshed after the relay read the event. `read_at`
-/// is the time of that read, or any later time. `earlier` is the record of the event's previous rejection.
+/// Requests a refresh of the event's schemas, unless they were already refreshed after the relay
+/// read the event. `read_at` is the time of that read, or any later time. `earlier` is the record
+/// of the event's previous rejection.
 ///
 /// Returns the cause with which to block the event's key, or `None` if the event need not wait.
 pub(super) fn request_refresh(
@@ -62,10 +65,12 @@ pub(super) fn request_refresh(
 }
 
 impl Parker {
-    /// Retries the events whose wait may have ended, even while the session is winding down. If a destination has a new schema
-    /// version, the events that its older versions rejected are retried too.
+    /// Retries the events whose wait may have ended, even while the session is winding down. If a
+    /// destination has a new schema version, the events that its older versions rejected are
+    /// retried too.
     pub(super) fn apply_schema_updates(&mut self, cx: &mut Context<'_>) {
-        // No retry may start while an operator's request is being served, or after the session has lost its source.
+        // No retry may start while an operator's request is being served, or after the session has
+        // lost its source.
         if self.has_request() || !cx.shutdown.is_connected() {
             return;
         }

@@ -1,4 +1,5 @@
-//! Gathers the facts from which [`pressure`](crate::relay::core::pressure) decides whether to park events during an outage.
+//! Gathers the facts from which [`pressure`](crate::relay::core::pressure) decides whether to park
+//! events during an outage.
 //!
 //! On each tick, this module reports the oldest unsettled event, and the *demand*: what would have
 //! to be parked to release the WAL, and how much room the store has.
@@ -12,7 +13,8 @@ use crate::relay::report::state::BudgetState;
 use crate::relay::source::RetainedLog;
 
 impl Parker {
-    /// Starts, updates or ends the pressure. `log` is `None` unless the source retains WAL and has a budget for it.
+    /// Starts, updates or ends the pressure. `log` is `None` unless the source retains WAL and has
+    /// a budget for it.
     pub(in crate::relay::core) fn update_pressure(
         &self,
         cx: &mut Context<'_>,
@@ -20,8 +22,9 @@ impl Parker {
     ) {
         // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
-        // The pressure ends once the destination of the event that started it has recovered, or its sink is gone. As proof of
-        // a recovery, the sink must have acknowledged an event since then, which its circuit breakers keep track of.
+        // The pressure ends once the destination of the event that started it has recovered, or its
+        // sink is gone. As proof of a recovery, the sink must have acknowledged an event
+        // since then, which its circuit breakers keep track of.
         pressure.end_if(|event, began_at| {
             let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
             let Some(sink) = sink else { return true };
@@ -52,12 +55,14 @@ impl Parker {
         sink.is_failing(destination) || self.why_unavailable(cx, sink).is_some()
     }
 
-    /// Describes the oldest unsettled event, which holds back the slot. Returns `None` unless it is queued for a sink, in
-    /// flight, or held with a known sink. An event without a route, for example, waits for no destination.
+    /// Describes the oldest unsettled event, which holds back the slot. Returns `None` unless it is
+    /// queued for a sink, in flight, or held with a known sink. An event without a route, for
+    /// example, waits for no destination.
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
         let number = cx.acks.oldest_unsettled()?;
         let sinks = || cx.pipeline.dispatch.sinks();
-        // Look first among the events that are queued for a sink or in flight, and then among the held ones. `description.event` is the ID.
+        // Look first among the events that are queued for a sink or in flight, and then among the
+        // held ones. `description.event` is the ID.
         let with_sink = sinks().find_map(|sink| {
             let description = sink.describe_unsettled_event(number)?;
             Some((sink, description.event, description.destination))
@@ -80,7 +85,8 @@ impl Parker {
         Some(WaitingEvent { id, sink: sink.index, destination, unavailable_for })
     }
 
-    /// Sums up the events in memory, all of which would have to be parked, and checks whether the store can take them.
+    /// Sums up the events in memory, all of which would have to be parked, and checks whether the
+    /// store can take them.
     fn demand(&self, cx: &Context<'_>, log: RetainedLog) -> ParkingDemand {
         let with_sinks =
             cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events).map(|it| &it.event);
@@ -101,8 +107,9 @@ impl Parker {
                 events: self.unsettled_count(cx) as u64,
                 bytes: events.map(|it| it.tuple.size() as u64).sum(),
             },
-            // `read_to` is the position up to which the relay has read all events. If the window is full, reading has stopped at the last
-            // received position. Otherwise, the relay is assumed to have read up to the end of the WAL.
+            // `read_to` is the position up to which the relay has read all events. If the window is
+            // full, reading has stopped at the last received position. Otherwise, the
+            // relay is assumed to have read up to the end of the WAL.
             read_to: if self.is_window_full(cx) { cx.acks.received() } else { log.end },
             room: self.queues.store.room(),
             obstacle,

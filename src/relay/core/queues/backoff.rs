@@ -13,7 +13,8 @@ use crate::primitives::backoff::BackoffPolicy;
 /// The highest level, from which the delay no longer doubles.
 const MAX_LEVEL: u8 = 6;
 
-/// Tenths of a second since the session began. An `Instant` per key would take four times the memory.
+/// Tenths of a second since the session began. An `Instant` per key would take four times the
+/// memory.
 pub(super) type Deciseconds = u32;
 
 /// The backoff of one key. The default value is that of an untried key.
@@ -21,26 +22,30 @@ pub(super) type Deciseconds = u32;
 pub(super) struct KeyBackoff {
     /// The level is 0 for an untried key.
     level: u8,
-    /// When the backoff ends. It is 0 for a key that was restored from the store, which may be retried at once.
+    /// When the backoff ends. It is 0 for a key that was restored from the store, which may be
+    /// retried at once.
     pub(super) due: Deciseconds,
 }
 
-/// The waiting keys of one group. All keys of a level have the same delay, so each list is ordered by due time.
+/// The waiting keys of one group. All keys of a level have the same delay, so each list is ordered
+/// by due time.
 #[derive(Debug, Default)]
 pub(super) struct WaitingKeys {
     untried: VecDeque<QueueId>,
     /// The failed keys, with one list per level, starting at level 1.
     failed: [VecDeque<QueueId>; MAX_LEVEL as usize],
-    /// Whether the next choice favors a *new* key, which began to wait or to fail recently, over the one that has waited
-    /// longest. It flips with each choice, so that neither kind can starve the other.
+    /// Whether the next choice favors a *new* key, which began to wait or to fail recently, over
+    /// the one that has waited longest. It flips with each choice, so that neither kind can
+    /// starve the other.
     prefers_new: bool,
 }
 
 impl KeyBackoff {
-    /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it is untried.
+    /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it
+    /// is untried.
     ///
-    /// The level is derived from the age instead of being counted up in memory. The time of the first failure is stored
-    /// with a parked event, so a restart does not reset the level.
+    /// The level is derived from the age instead of being counted up in memory. The time of the
+    /// first failure is stored with a parked event, so a restart does not reset the level.
     pub(super) fn new(age: Option<Duration>, policy: BackoffPolicy, now: Deciseconds) -> Self {
         let delay = |doublings: u8| policy.delay(u32::from(doublings));
         let Some(age) = age else {
@@ -119,7 +124,8 @@ impl WaitingKeys {
         lists.min_by_key(|list| list.front().map(&due_time))?.pop_front()
     }
 
-    /// Removes a key whose backoff has ended. It alternates between a new key, from the lowest level, and the most overdue one.
+    /// Removes a key whose backoff has ended. It alternates between a new key, from the lowest
+    /// level, and the most overdue one.
     pub(super) fn pop_due(
         &mut self,
         now: Deciseconds,
@@ -165,8 +171,8 @@ mod tests {
 
     #[test]
     fn a_new_failure_does_not_wait_for_many_overdue_ones() {
-        // Keys 0 to 998 have failed for a long time, and are due at tick 300. Key 999 first fails at tick 5000, and is due
-        // at tick 5010.
+        // Keys 0 to 998 have failed for a long time, and are due at tick 300. Key 999 first fails
+        // at tick 5000, and is due at tick 5010.
         let backoff_of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
         let mut waiting = WaitingKeys::default();
         // Only the key matters here, so the sink and the place of each queue are arbitrary.
@@ -181,7 +187,8 @@ mod tests {
         let pop = |now| {
             waiting.pop_due(now, |id| backoff_of(id.ordering_key()).due).map(QueueId::ordering_key)
         };
-        // Nothing is due at tick 0. As soon as key 999 is due, it goes ahead of the 998 keys that are still overdue.
+        // Nothing is due at tick 0. As soon as key 999 is due, it goes ahead of the 998 keys that
+        // are still overdue.
         assert_eq!([0, 5000, 5010, 5010].map(pop), [None, Some(0), Some(999), Some(1)]);
     }
 }

@@ -5,22 +5,26 @@
 //! [scheduler](super::schedule) asks how large a page may be, and whether a group has room for
 //! another.
 //!
-//! A group may take only as much as it leaves free. With 16 MiB, the first group stops at 8 MiB and a second one at 4 MiB, so
-//! a slow destination cannot keep one that recovers later from loading its events.
+//! A group may take only as much as it leaves free. With 16 MiB, the first group stops at 8 MiB and
+//! a second one at 4 MiB, so a slow destination cannot keep one that recovers later from loading
+//! its events.
 
 /// One load can return megabytes, however little was planned, if its events are larger than
 /// expected. The capacity is several times the size of such a load, so that it still leaves room
 /// for other groups.
 const MIN_CAPACITY_BYTES: usize = 16 << 20;
-/// The capacity allows this many small events even if the window is tiny, because each load costs a query.
+/// The capacity allows this many small events even if the window is tiny, because each load costs a
+/// query.
 const MIN_CAPACITY_EVENTS: usize = 2000;
-/// An event counts as at most the capacity divided by this, so that a huge one does not stop all other groups.
+/// An event counts as at most the capacity divided by this, so that a huge one does not stop all
+/// other groups.
 const MAX_EVENT_COST_DIVISOR: usize = 8;
 /// A group's room is divided among at most this many keys, because smaller pages would be
 /// inefficient to read. If there are more keys than the room has pages for, they take turns.
 const MAX_SHARING_KEYS: usize = 400;
-/// If a group's keys take turns, it delays its next load until its room exceeds the capacity divided by this. One query then
-/// reads many pages, instead of one whenever a page's memory becomes free.
+/// If a group's keys take turns, it delays its next load until its room exceeds the capacity
+/// divided by this. One query then reads many pages, instead of one whenever a page's memory
+/// becomes free.
 const REFILL_DIVISOR: usize = 16;
 
 /// How much may be loaded. An event's cost is normally its size. Each costs at least
@@ -45,8 +49,9 @@ pub(super) struct PagePlan {
 impl LoadCapacity {
     /// Derives the capacity from the window's limits, subject to the minimums above.
     ///
-    /// Loaded events have their own memory, which is as large as the window's. However, they do count toward the window's limit on
-    /// events, and may use only half of that limit. Once a window is half full, the relay parks held events without the usual delay.
+    /// Loaded events have their own memory, which is as large as the window's. However, they do
+    /// count toward the window's limit on events, and may use only half of that limit. Once a
+    /// window is half full, the relay parks held events without the usual delay.
     pub fn for_window(window_events: usize, window_bytes: usize) -> Self {
         let events = (window_events / 2).max(MIN_CAPACITY_EVENTS);
         // At least one byte per event keeps the minimum cost above zero.
@@ -59,17 +64,20 @@ impl LoadCapacity {
         size.clamp(self.min_event_cost, self.bytes / MAX_EVENT_COST_DIVISOR)
     }
 
-    /// How much more a group may load. `total_cost` is that of all loaded events, including the group's own.
+    /// How much more a group may load. `total_cost` is that of all loaded events, including the
+    /// group's own.
     pub(super) fn room(self, group_cost: usize, total_cost: usize) -> usize {
         let free = self.bytes.saturating_sub(total_cost);
-        // The result `x` solves `group_cost + x == free - x`, at which point the group takes as much as it leaves free.
+        // The result `x` solves `group_cost + x == free - x`, at which point the group takes as
+        // much as it leaves free.
         free.saturating_sub(group_cost) / 2
     }
 
     /// Divides the room of a single group among `keys`, in pages of at most `max_events`.
     ///
-    /// Most sinks send a key's events one at a time, so a catch-up is fastest if all keys have a page at once. Each page is
-    /// as large as that allows, because a key sends nothing while one page is deleted and the next is loaded.
+    /// Most sinks send a key's events one at a time, so a catch-up is fastest if all keys have a
+    /// page at once. Each page is as large as that allows, because a key sends nothing while
+    /// one page is deleted and the next is loaded.
     pub(super) fn plan_pages(
         self,
         keys: usize,

@@ -16,8 +16,8 @@ use crate::primitives::failure::Failure;
 const RATE_WINDOW: Duration = Duration::from_secs(30);
 /// A shorter measurement gives no estimate.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(3);
-/// The status blames the store if a load or removal has had no answer for this long. The store retries a failed removal
-/// without telling the core, so silence is the only sign of that failure.
+/// The status blames the store if a load or removal has had no answer for this long. The store
+/// retries a failed removal without telling the core, so silence is the only sign of that failure.
 const MAX_STORE_SILENCE: Duration = Duration::from_secs(10);
 
 /// How long the status shows a failed load. During an outage, a load is retried sooner than this,
@@ -28,7 +28,8 @@ const LOAD_FAILURE_LIFETIME: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Default)]
 pub struct CatchUpObserver {
-    /// Recent samples of the number of parked events, oldest first. Empty unless a catch-up is running.
+    /// Recent samples of the number of parked events, oldest first. Empty unless a catch-up is
+    /// running.
     samples: VecDeque<(Instant, u64)>,
     /// Since when a load or removal has been pending without any answer from the store.
     silent_since: Option<Instant>,
@@ -44,8 +45,9 @@ impl CatchUpObserver {
 
     /// Discards the measured rate, because the limit on parking during a catch-up has been reached.
     ///
-    /// A key's new events are parked behind its older ones, but only up to that limit. The rest wait in the source, and their
-    /// number is unknown, so the rate no longer says when the catch-up will end.
+    /// A key's new events are parked behind its older ones, but only up to that limit. The rest
+    /// wait in the source, and their number is unknown, so the rate no longer says when the
+    /// catch-up will end.
     pub(super) fn on_limit_reached(&mut self) {
         self.samples.clear();
     }
@@ -58,8 +60,8 @@ impl CatchUpObserver {
         self.load_failure = Some((failure, now));
     }
 
-    /// The time to deliver this many events at the recent net rate: deliveries minus newly parked events.
-    /// `None` unless the number of parked events is falling.
+    /// The time to deliver this many events at the recent net rate: deliveries minus newly parked
+    /// events. `None` unless the number of parked events is falling.
     pub(super) fn seconds_to_deliver(&self, events: u64) -> Option<u64> {
         let (first_at, first_count) = *self.samples.front()?;
         let (last_at, last_count) = *self.samples.back()?;
@@ -73,7 +75,8 @@ impl CatchUpObserver {
         Some(time_left.as_secs() + 1)
     }
 
-    /// Why the store keeps parked events from being delivered, whatever the state of their destination.
+    /// Why the store keeps parked events from being delivered, whatever the state of their
+    /// destination.
     pub(super) fn store_failure(&self, now: Instant) -> Option<String> {
         if let Some((failure, failed_at)) = &self.load_failure
             && now - *failed_at < LOAD_FAILURE_LIFETIME
@@ -87,7 +90,8 @@ impl CatchUpObserver {
 }
 
 impl Queues {
-    /// Samples the number of parked events, and notes whether the store owes an answer. Call it on every tick.
+    /// Samples the number of parked events, and notes whether the store owes an answer. Call it on
+    /// every tick.
     pub fn observe_catch_up(&mut self, now: Instant) {
         let awaits_store = !self.retries.loading.is_empty() || !self.retries.removing.is_empty();
         if awaits_store {

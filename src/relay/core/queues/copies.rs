@@ -3,11 +3,12 @@
 //! A halting event and the later events of its key are copied, so that an operator's request such
 //! as `parked list` finds them.
 //!
-//! Copies also arise if a write stores a key's later events but fails to store an earlier one. The later events then stay in
-//! memory behind the earlier one, although they have rows.
+//! Copies also arise if a write stores a key's later events but fails to store an earlier one. The
+//! later events then stay in memory behind the earlier one, although they have rows.
 //!
-//! A copy must be deleted once its event is delivered, or it would be listed as waiting, or even be sent again. Copies are
-//! tracked by the event's sequence number, which stays the same while the event is retried, held again or dead-lettered.
+//! A copy must be deleted once its event is delivered, or it would be listed as waiting, or even be
+//! sent again. Copies are tracked by the event's sequence number, which stays the same while the
+//! event is retried, held again or dead-lettered.
 
 use super::{HeldEvent, HeldEvents, Queues};
 use crate::outbox::Place;
@@ -15,7 +16,8 @@ use crate::outbox::Place;
 #[derive(Debug)]
 pub(super) struct StoredCopy {
     place: Place,
-    /// The row no longer shows why or where the event waits, so an operator's next request rewrites it.
+    /// The row no longer shows why or where the event waits, so an operator's next request
+    /// rewrites it.
     is_outdated: bool,
 }
 
@@ -31,14 +33,16 @@ impl Queues {
         held.events.iter().all(|event| copy_of(event).is_some_and(|copy| !copy.is_outdated))
     }
 
-    /// Notes that an event has a new error or has become a dead letter, which its copy does not show.
+    /// Notes that an event has a new error or has become a dead letter, which its copy does not
+    /// show.
     pub fn invalidate_stored_copy(&mut self, number: u64) {
         if let Some(copy) = self.copies.get_mut(&number) {
             copy.is_outdated = true;
         }
     }
 
-    /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has none.
+    /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has
+    /// none.
     pub fn schedule_copy_removal(&mut self, number: u64) {
         if let Some(copy) = self.copies.remove(&number) {
             // The event was sent from memory, so no retry waits for the removal of its row.
@@ -47,8 +51,8 @@ impl Queues {
         }
     }
 
-    /// Stops tracking a copy without deleting it. Call this when the event leaves memory because it is parked, dead-lettered
-    /// or skipped, so that the row becomes its only record.
+    /// Stops tracking a copy without deleting it. Call this when the event leaves memory because it
+    /// is parked, dead-lettered or skipped, so that the row becomes its only record.
     pub fn keep_stored_row(&mut self, number: u64) {
         self.copies.remove(&number);
     }

@@ -1,4 +1,5 @@
-//! Builds [`Queues`] with one blocked key, and events to put into them, for the unit tests of parking and its status.
+//! Builds [`Queues`] with one blocked key, and events to put into them, for the unit tests of
+//! parking and its status.
 
 use std::sync::Arc;
 
@@ -44,7 +45,8 @@ impl ParkedKey {
         let mut queues = Queues::new(store_limits, LoadCapacity::default(), now);
         // Block the key as the start of a session does, when it finds parked events in the store.
         let stored = StoredQueue { id: queue, first, event_count: 3, cause };
-        // `reconcile` also drops the held events that an operator has skipped, of which there are none.
+        // `reconcile` also drops the held events that an operator has skipped, of which there are
+        // none.
         let is_skipped = |_: &HeldEvent| false;
         queues.reconcile(vec![stored], is_skipped, now);
         let group = queues.group_of(queue).expect("a key with parked events has a group");
@@ -60,7 +62,8 @@ impl ParkedKey {
     }
 }
 
-/// Returns a row whose shape has no columns, for tests in which at most the size of `tuple` matters.
+/// Returns a row whose shape has no columns, for tests in which at most the size of `tuple`
+/// matters.
 pub fn placeholder_row(tuple: Tuple) -> OutboxEvent {
     let shape = Shape {
         schema: "public".to_owned(),
@@ -76,7 +79,8 @@ pub fn placeholder_row(tuple: Tuple) -> OutboxEvent {
     OutboxEvent { shape: Arc::new(shape), tuple }
 }
 
-/// Returns an event that waits in memory and has not failed itself. `number` is both its sequence number and its ID.
+/// Returns an event that waits in memory and has not failed itself. `number` is both its sequence
+/// number and its ID.
 pub fn held_event(number: u64, now: Instant) -> HeldEvent {
     HeldEvent {
         number,

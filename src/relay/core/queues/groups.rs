@@ -1,4 +1,5 @@
-//! Groups the blocked keys by sink, destination and error code, so that an outage costs a few retries rather than one per key.
+//! Groups the blocked keys by sink, destination and error code, so that an outage costs a few
+//! retries rather than one per key.
 //!
 //! ```text
 //! new ─▶ failing ── a retry succeeds ─▶ recovered ── no key or retry is left ─▶ (removed)
@@ -40,11 +41,13 @@ const EARLY_RETRIES_PER_SUCCESS: usize = 2;
 const MAX_EARLY_RETRIES: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
 const MAX_REJECTIONS: u32 = 3;
-/// Beyond this many groups, keys are grouped by sink and error code only. A destination template can give every event a
-/// different destination, so the number of groups would otherwise be unbounded.
+/// Beyond this many groups, keys are grouped by sink and error code only. A destination template
+/// can give every event a different destination, so the number of groups would otherwise be
+/// unbounded.
 const MAX_GROUPS: usize = 1000;
-/// Every new group is logged until this many groups exist. From then on, at most one is logged per [`LOG_INTERVAL`]. This is also the
-/// most groups that one call of [`FailureGroups::remove_unused`] logs as resolved.
+/// Every new group is logged until this many groups exist. From then on, at most one is logged per
+/// [`LOG_INTERVAL`]. This is also the most groups that one call of [`FailureGroups::remove_unused`]
+/// logs as resolved.
 const MAX_LOGGED_GROUPS: usize = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +65,8 @@ pub struct Cause {
     pub event_id: String,
     /// The time of the first failure.
     pub since: Timestamp,
-    /// For how long this very event has been failing. `None` if it was taken back from its sink without being attempted.
+    /// For how long this very event has been failing. `None` if it was taken back from its sink
+    /// without being attempted.
     pub age: Option<Duration>,
 }
 
@@ -76,12 +80,14 @@ pub(super) struct FailureGroup {
     pub(super) key_count: usize,
     /// How many of its retries are running.
     pub(super) running_retries: usize,
-    /// How many bytes those retries have read from the store and still keep in memory, which [is limited](super::capacity).
+    /// How many bytes those retries have read from the store and still keep in memory, which [is
+    /// limited](super::capacity).
     pub(super) loaded_cost: usize,
     /// The number of the group's latest turn, counted across all groups, or 0 while it is failing.
     /// The group with the lowest number goes next.
     pub(super) last_turn: u64,
-    /// How often the group has backed off since its last success. It is 0 exactly if the group has recovered.
+    /// How often the group has backed off since its last success. It is 0 exactly if the group has
+    /// recovered.
     pub(super) consecutive_failures: u32,
     /// How many more keys may skip their backoff.
     pub(super) early_retries: usize,
@@ -120,8 +126,9 @@ impl FailureGroup {
         self.consecutive_failures == 0
     }
 
-    /// Whether the group has recovered, so that its keys only wait for their turn. This is never true of a group of invalid
-    /// events, because the delivery of one says nothing about the others.
+    /// Whether the group has recovered, so that its keys only wait for their turn. This is never
+    /// true of a group of invalid events, because the delivery of one says nothing about the
+    /// others.
     pub(super) fn is_catching_up(&self) -> bool {
         self.has_recovered() && self.key_count > 0 && !self.cause.failure.is_caused_by_event()
     }
@@ -179,7 +186,8 @@ impl FailureGroup {
         self.last_turn = 0;
     }
 
-    /// Makes the next probe due now, and restarts the backoff from its beginning. A failing group stays failing.
+    /// Makes the next probe due now, and restarts the backoff from its beginning. A failing group
+    /// stays failing.
     pub(super) fn reset_backoff(&mut self, now: Instant) {
         self.consecutive_failures = if self.has_recovered() { 0 } else { 1 };
         self.retry_at = now;
@@ -187,13 +195,15 @@ impl FailureGroup {
 
     /// Merges a new failure into the group's cause.
     ///
-    /// The cause names one event as an example, and keeps it so that the status is stable. The example is replaced only if it
-    /// has probably been delivered: no key is waiting, or the group has recovered and another invalid event now fails.
+    /// The cause names one event as an example, and keeps it so that the status is stable. The
+    /// example is replaced only if it has probably been delivered: no key is waiting, or the
+    /// group has recovered and another invalid event now fails.
     fn update_cause(&mut self, Cause { event_id, failure, since, .. }: Cause) {
         let has_recovered = self.has_recovered();
         let known = &mut self.cause;
         known.since = known.since.min(since);
-        // An error such as "too large" describes one event, so it must never be shown with the ID of another.
+        // An error such as "too large" describes one event, so it must never be shown with the ID
+        // of another.
         let is_other_invalid_event = failure.is_caused_by_event()
             && known.failure.is_caused_by_event()
             && known.event_id != event_id;
@@ -215,13 +225,14 @@ impl FailureGroups {
         self.all.get(&id).map(|it| &it.cause)
     }
 
-    /// Whether the group's keys only wait for their turn, because their destination accepts events again.
+    /// Whether the group's keys only wait for their turn, because their destination accepts events
+    /// again.
     pub fn is_catching_up(&self, id: GroupId) -> bool {
         self.all.get(&id).is_some_and(FailureGroup::is_catching_up)
     }
 
-    /// Records a failure, and returns its group, which is created and logged if it is new. The backoff grows only if it has
-    /// expired, so that several failures of one retry count once.
+    /// Records a failure, and returns its group, which is created and logged if it is new. The
+    /// backoff grows only if it has expired, so that several failures of one retry count once.
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
             if cause.is_schema_wait() || cause.is_pause() {
@@ -247,7 +258,8 @@ impl FailureGroups {
         id
     }
 
-    /// Finds or creates the group for a cause that was read from the store, without logging it or extending a backoff.
+    /// Finds or creates the group for a cause that was read from the store, without logging it or
+    /// extending a backoff.
     pub(super) fn restore(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else { return self.insert(cause, now) };
         self.get_mut(id).update_cause(cause);
@@ -294,7 +306,8 @@ impl FailureGroups {
         self.last_id
     }
 
-    /// Counts a rejection by a destination towards [`MAX_REJECTIONS`]. `id` is the group of the rejected key.
+    /// Counts a rejection by a destination towards [`MAX_REJECTIONS`]. `id` is the group of the
+    /// rejected key.
     pub(super) fn count_rejection(&mut self, destination: (SinkIndex, Destination), id: GroupId) {
         let code = grouping_code(&self.get_mut(id).cause.failure);
         let streak = self.rejections.entry(destination).or_default();
@@ -357,7 +370,8 @@ impl FailureGroups {
     }
 }
 
-/// The failure that is shown for an event which was not rejected itself, but waits behind one that was.
+/// The failure that is shown for an event which was not rejected itself, but waits behind one that
+/// was.
 pub fn waiting_behind_failure() -> Failure {
     Failure::transient("an earlier event with the same ordering key was rejected")
         .code(BEHIND_EARLIER_EVENT)

@@ -1,4 +1,5 @@
-//! Keeps the events of one blocked key that wait in memory, until they are retried or written to the store.
+//! Keeps the events of one blocked key that wait in memory, until they are retried or written to
+//! the store.
 //!
 //! Events can come back from a sink in any order, so each is inserted at its place in commit order.
 
@@ -10,7 +11,8 @@ use crate::outbox::{OutboxEvent, Place, Transaction};
 use crate::primitives::window::WindowReservation;
 use crate::relay::parked::{ParkedState, Refusal};
 
-/// An event that waits in memory. It is kept as an unrouted row, and is routed again for each retry.
+/// An event that waits in memory. It is kept as an unrouted row, and is routed again for each
+/// retry.
 #[derive(Debug)]
 pub struct HeldEvent {
     /// The event's sequence number in this session, which follows commit order.
@@ -27,9 +29,11 @@ pub struct HeldEvent {
     /// The state that its row will have in the store. A halting event has `Halted`, and is only
     /// copied there.
     pub state: ParkedState,
-    /// The source left out a column value that exceeded the size limit. A retry from the store reads it from the outbox row.
+    /// The source left out a column value that exceeded the size limit. A retry from the store
+    /// reads it from the outbox row.
     pub has_omitted_value: bool,
-    /// When the event first failed or began to wait. The delay before it is parked counts from here.
+    /// When the event first failed or began to wait. The delay before it is parked counts from
+    /// here.
     pub waiting_since: Instant,
     /// Keeps the memory of the row reserved.
     pub reservation: WindowReservation,
@@ -37,12 +41,14 @@ pub struct HeldEvent {
 
 #[derive(Debug, Default)]
 pub(super) struct HeldEvents {
-    /// The events that are being written to the store, followed by the others. Each part is in commit order.
+    /// The events that are being written to the store, followed by the others. Each part is in
+    /// commit order.
     pub(super) events: VecDeque<HeldEvent>,
     /// How many events at the front are being written.
     pub(super) writing_count: usize,
-    /// No event of this key is written before this time. It is set when the store could not take the key's first event, and
-    /// delays the later events too, because they must not be parked without the first.
+    /// No event of this key is written before this time. It is set when the store could not take
+    /// the key's first event, and delays the later events too, because they must not be parked
+    /// without the first.
     pub(super) next_write_at: Option<Instant>,
 }
 
@@ -75,7 +81,8 @@ impl HeldEvents {
     /// Finds the event with this sequence number.
     pub(super) fn find(&self, number: u64) -> Option<&HeldEvent> {
         if self.writing_count > 0 {
-            // The two parts are sorted separately, so a binary search over both could miss the event.
+            // The two parts are sorted separately, so a binary search over both could miss the
+            // event.
             return self.events.iter().find(|event| event.number == number);
         }
         let index = self.events.binary_search_by_key(&number, |event| event.number).ok()?;

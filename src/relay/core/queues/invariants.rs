@@ -1,4 +1,5 @@
-//! Checks that the counters and lists of [`Queues`] agree with each other. The simulation does this after each step.
+//! Checks that the counters and lists of [`Queues`] agree with each other. The simulation does this
+//! after each step.
 
 use super::retries::RetryKind;
 use super::{KeyState, Queues};
@@ -6,7 +7,8 @@ use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::ParkedState;
 
 impl Queues {
-    /// Panics if anything is inconsistent. `origins` has the origin of every event that is queued for a sink or in flight.
+    /// Panics if anything is inconsistent. `origins` has the origin of every event that is queued
+    /// for a sink or in flight.
     pub fn check_invariants(&self, origins: &[Origin]) {
         let Self { keys, held, due, stale, retries, groups, store, .. } = self;
         // The totals of held and parked events match the sums over all keys.
@@ -16,8 +18,9 @@ impl Queues {
             keys.values().map(|key| u64::from(key.stored_count)).sum::<u64>()
         );
 
-        // The count and the cost of the loaded events match, and every retried event belongs to a running retry. `loaded` has
-        // one entry per loaded event: the retry that sent it, which charges the same cost for each of its events.
+        // The count and the cost of the loaded events match, and every retried event belongs to a
+        // running retry. `loaded` has one entry per loaded event: the retry that sent it,
+        // which charges the same cost for each of its events.
         let from_store = origins.iter().filter(|origin| matches!(origin, Origin::Stored { .. }));
         let loaded: Vec<_> =
             from_store.filter_map(|origin| retries.all.get(&origin.retry()?)).collect();
@@ -57,7 +60,8 @@ impl Queues {
         for (id, key) in keys {
             let running_retry = key.retry().and_then(|retry| retries.all.get(&retry));
             let in_flight = running_retry.map(|retry| retry.in_flight);
-            // `next_page` says where the key's stored events continue. An idle key that has none must have held events.
+            // `next_page` says where the key's stored events continue. An idle key that has none
+            // must have held events.
             let has_events_to_retry = match key.next_page() {
                 Some(_) => key.stored_count > 0,
                 None => key.stored_count == 0 && held.contains_key(id),
@@ -79,7 +83,8 @@ impl Queues {
 
         // Each retry's counters match its delivered rows and its events with the sinks.
         for (id, retry) in &retries.all {
-            // The rows in `delivered` wait to be deleted from the store, and those in `removing` are being deleted now.
+            // The rows in `delivered` wait to be deleted from the store, and those in `removing`
+            // are being deleted now.
             let rows = retries.delivered.iter().chain(&retries.removing);
             assert_eq!(
                 retry.awaiting_removal,
@@ -89,7 +94,8 @@ impl Queues {
                 retry.in_flight,
                 origins.iter().filter(|origin| origin.retry() == Some(*id)).count()
             );
-            // A retry ends with its last event, so it can be without events only while its page is still loading.
+            // A retry ends with its last event, so it can be without events only while its page is
+            // still loading.
             let has_no_events = retry.in_flight + retry.awaiting_removal == 0;
             assert_eq!(has_no_events, retries.loading.contains(id));
             // A key's state must name this retry, with two exceptions: a retry of held events
@@ -98,8 +104,9 @@ impl Queues {
             assert!(is_held || self.key_of_retry(*id).is_some() || stale.contains(&retry.queue));
         }
 
-        // Held events belong to a blocked key or are dead letters. The first `writing_count` of them are being written to the
-        // store, in which case `store.writing` lists their key. The others are in commit order.
+        // Held events belong to a blocked key or are dead letters. The first `writing_count` of
+        // them are being written to the store, in which case `store.writing` lists their
+        // key. The others are in commit order.
         for (id, held) in held {
             assert!(
                 held.events

@@ -8,7 +8,8 @@
 //!                      └─▶ Stale ─▶ Waiting
 //! ```
 //!
-//! [`Queues`](super::Queues) makes the transitions. There can be as many keys as parked events, so these types are small.
+//! [`Queues`](super::Queues) makes the transitions. There can be as many keys as parked events, so
+//! these types are small.
 
 use std::hash::BuildHasher;
 
@@ -31,15 +32,16 @@ pub struct QueueId {
 pub(super) enum KeyState {
     /// The key waits for its own backoff to end, or for its group to choose it for a retry.
     Waiting,
-    /// The key is to be retried at once, without a backoff. That happens if an operator has asked for a retry, or if the key's previous
-    /// page was delivered. It also happens if the key was waiting behind an earlier event without a route, and that event is gone.
+    /// The key is to be retried at once, without a backoff. That happens if an operator has asked
+    /// for a retry, or if the key's previous page was delivered. It also happens if the key was
+    /// waiting behind an earlier event without a route, and that event is gone.
     Due,
     /// A page of its stored events is being read.
     Loading(RetryId),
     /// The page's events are queued for the sink or in flight.
     Sending(RetryId),
-    /// An event of the page, or an older event of the same key, has failed. The unsent rest of the page is taken back from
-    /// the sink, so that it does not overtake that event.
+    /// An event of the page, or an older event of the same key, has failed. The unsent rest of the
+    /// page is taken back from the sink, so that it does not overtake that event.
     Recalling(RetryId),
     /// The delivered events of the page are being deleted from the store.
     Removing(RetryId),
@@ -55,12 +57,14 @@ pub(super) struct BlockedKey {
     pub(super) backoff: KeyBackoff,
     /// How many events the key has in the store, including the page that is being retried.
     pub(super) stored_count: u32,
-    /// Where the next page starts. It is `Place::MAX` if there is none, and during a load, when that is not known yet.
+    /// Where the next page starts. It is `Place::MAX` if there is none, and during a load, when
+    /// that is not known yet.
     pub(super) next_page_start: Place,
 }
 
 impl QueueId {
-    /// The queue of the event at `place`. An event without an ordering key gets a queue of its own, derived from its place.
+    /// The queue of the event at `place`. An event without an ordering key gets a queue of its own,
+    /// derived from its place.
     pub fn new(sink: Option<SinkIndex>, ordering_key: Option<u64>, place: Place) -> Self {
         let key = ordering_key.unwrap_or_else(|| FixedState::default().hash_one(place));
         Self { sink, key: key.to_be_bytes() }
@@ -98,9 +102,10 @@ impl BlockedKey {
         if self.next_page_start == Place::MAX { None } else { Some(self.next_page_start) }
     }
 
-    /// Whether more events of this key may be parked now. They may not while its final page is retried, or while a page that
-    /// may be the final one is loading. New events wait in memory instead, and are sent from there. Otherwise, each page of a
-    /// busy key would be followed by another, and the key would never be unblocked.
+    /// Whether more events of this key may be parked now. They may not while its final page is
+    /// retried, or while a page that may be the final one is loading. New events wait in memory
+    /// instead, and are sent from there. Otherwise, each page of a busy key would be followed
+    /// by another, and the key would never be unblocked.
     pub(super) fn accepts_writes(&self) -> bool {
         self.retry().is_none() || self.next_page().is_some()
     }

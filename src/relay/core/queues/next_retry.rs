@@ -1,4 +1,5 @@
-//! Estimates when the [scheduler](super::schedule) will next retry a blocked key, for the HTTP endpoint. It changes nothing.
+//! Estimates when the [scheduler](super::schedule) will next retry a blocked key, for the HTTP
+//! endpoint. It changes nothing.
 //!
 //! The estimate is the end of the backoff that applies to the key. The retry can be later, because
 //! retries are rate-limited, and because one key probes a failing destination for its whole group.

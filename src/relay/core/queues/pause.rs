@@ -1,4 +1,5 @@
-//! Tracks which sinks an operator has paused. Their keys are not retried, and their held events are parked without the usual delay.
+//! Tracks which sinks an operator has paused. Their keys are not retried, and their held events are
+//! parked without the usual delay.
 //!
 //! A key that was blocked before the pause keeps its cause.
 
@@ -15,7 +16,8 @@ impl Cause {
 }
 
 impl Queues {
-    /// Replaces the list of paused sinks. A group whose pause is over counts as recovered, so that its keys wait for no backoff.
+    /// Replaces the list of paused sinks. A group whose pause is over counts as recovered, so that
+    /// its keys wait for no backoff.
     pub fn set_paused_sinks(&mut self, paused_sinks: Vec<SinkIndex>) {
         for group in self.groups.all.values_mut() {
             let is_resumed = group.cause.sink.is_some_and(|sink| !paused_sinks.contains(&sink));

@@ -1,4 +1,5 @@
-//! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
+//! Decides which earlier events an event must wait for. Parking checks this before it lets an event
+//! be sent.
 //!
 //! An event waits in the queue of its own sink and key. It also waits for earlier unrouted events
 //! of its key, which could belong to any sink. Finally, it waits for the earlier events of its
@@ -15,7 +16,8 @@ impl Queues {
         self.keys.get(&id).map(|key| key.group)
     }
 
-    /// Finds a queue with an event that must precede the one at `place`, and returns that queue's group.
+    /// Finds a queue with an event that must precede the one at `place`, and returns that queue's
+    /// group.
     ///
     /// `current` is the queue in which the event has been waiting, and is not searched. `target` is
     /// its queue under the present routes. The two differ if, for example, an unrouted event has
@@ -40,7 +42,8 @@ impl Queues {
         None
     }
 
-    /// Whether an event that is queued for its sink must be taken back, because an earlier one of its key has failed.
+    /// Whether an event that is queued for its sink must be taken back, because an earlier one of
+    /// its key has failed.
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
         // A stored event is recalled if its key has since ended or abandoned the retry that loaded
         // it.
@@ -51,8 +54,9 @@ impl Queues {
         }
         let Some(key) = self.keys.get(&id) else { return false };
 
-        // Suppose that this is event 1 of its key, that event 2 is unrouted, and that event 3 waits in this queue behind
-        // event 2. The key is blocked, but only from event 2 on, so event 1 may stay.
+        // Suppose that this is event 1 of its key, that event 2 is unrouted, and that event 3 waits
+        // in this queue behind event 2. The key is blocked, but only from event 2 on, so
+        // event 1 may stay.
         if let Some(unrouted) = self.first_unrouted_place(id)
             && place < unrouted
             && self.first_place(id).is_some_and(|first| unrouted < first)
@@ -60,8 +64,9 @@ impl Queues {
             return false;
         }
 
-        // Otherwise, an event of a blocked key is recalled, with one exception. If the key is retrying a page with newer events, those
-        // are queued behind this event in the lane, which is the right order. This event is then recalled only if an even older event
+        // Otherwise, an event of a blocked key is recalled, with one exception. If the key is
+        // retrying a page with newer events, those are queued behind this event in the
+        // lane, which is the right order. This event is then recalled only if an even older event
         // of its key is still stored or held.
         if !self.precedes_page(id, place) {
             return true;
@@ -70,16 +75,17 @@ impl Queues {
         first_waiting < place
     }
 
-    /// Whether the event at `place`, which came directly from the source, is older than the last event of the page that its key is
-    /// retrying. The event is then ahead of the page in the sink's lane. A page that is being recalled does not count, because it will
-    /// not be sent.
+    /// Whether the event at `place`, which came directly from the source, is older than the last
+    /// event of the page that its key is retrying. The event is then ahead of the page in the
+    /// sink's lane. A page that is being recalled does not count, because it will not be sent.
     pub(super) fn precedes_page(&self, id: QueueId, place: Place) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
         let is_recalling = matches!(key.state, KeyState::Recalling(_));
         !is_recalling && self.current_page(key).is_some_and(|page| place < page.last)
     }
 
-    /// The place of the first unrouted event with this queue's key. It is `None` for the queue of unrouted events itself.
+    /// The place of the first unrouted event with this queue's key. It is `None` for the queue of
+    /// unrouted events itself.
     pub(super) fn first_unrouted_place(&self, id: QueueId) -> Option<Place> {
         if id.sink.is_some() { self.first_place(id.unrouted()) } else { None }
     }
@@ -89,7 +95,8 @@ impl Queues {
         self.held.get(&id).and_then(super::HeldEvents::first_place).unwrap_or(Place::MAX)
     }
 
-    /// A lower bound on the places of a queue's stored, held and retried events, or `None` if its key is not blocked.
+    /// A lower bound on the places of a queue's stored, held and retried events, or `None` if its
+    /// key is not blocked.
     pub(super) fn first_place(&self, id: QueueId) -> Option<Place> {
         let key = self.keys.get(&id)?;
         let retried = self.current_page(key).map_or(Place::MAX, |page| page.first);

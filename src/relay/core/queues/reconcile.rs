@@ -1,4 +1,5 @@
-//! Updates the blocked keys to match the store, at the start of a session and after an operator's request.
+//! Updates the blocked keys to match the store, at the start of a session and after an operator's
+//! request.
 //!
 //! Only the keys that differ from the store change their state:
 //!
@@ -46,8 +47,9 @@ impl Queues {
         self.stale.iter().any(|id| !retrying.contains(id))
     }
 
-    /// Makes the keys match `stored`, which lists all stored queues, oldest first. Removes and returns the held events that
-    /// were skipped, or that the store now has. No store job may be pending.
+    /// Makes the keys match `stored`, which lists all stored queues, oldest first. Removes and
+    /// returns the held events that were skipped, or that the store now has. No store job may
+    /// be pending.
     pub fn reconcile(
         &mut self,
         mut stored: Vec<StoredQueue>,
@@ -60,18 +62,20 @@ impl Queues {
         self.has_uncertain_change = false;
         changed.sort_unstable();
         changed.dedup();
-        // Waiting, due and stale keys are each on a list, which they must leave before they get a new state.
+        // Waiting, due and stale keys are each on a list, which they must leave before they get a
+        // new state.
         self.remove_from_lists(&changed);
 
-        // The change may have removed the event that was failing, so their groups may retry at once.
+        // The change may have removed the event that was failing, so their groups may retry at
+        // once.
         let groups: HashSet<_> = changed.iter().filter_map(|id| self.group_of(*id)).collect();
         for id in &groups {
             self.groups.get_mut(*id).reset_backoff(now);
         }
         self.refresh_causes(groups, &stored);
 
-        // Select the stored queues to *restore*, that is, to rebuild from the store's summary: those of new keys, and those
-        // of changed keys that are not being retried.
+        // Select the stored queues to *restore*, that is, to rebuild from the store's summary:
+        // those of new keys, and those of changed keys that are not being retried.
         let retrying = self.keys_retrying_a_page();
         let is_replaced =
             |id: &QueueId| changed.binary_search(id).is_ok() && !retrying.contains(id);
@@ -84,8 +88,9 @@ impl Queues {
             let Some(group) = self.group_of(id) else { continue };
             let Some(first_place) = self.first_place(id) else { continue };
             if retrying.contains(&id) {
-                // Which rows remain is known only once the page's events are delivered or rejected. A stale key forgets its
-                // page, so record where that began, or other events could overtake it meanwhile.
+                // Which rows remain is known only once the page's events are delivered or rejected.
+                // A stale key forgets its page, so record where that began, or
+                // other events could overtake it meanwhile.
                 self.update_stored(id, |key| key.next_page_start = first_place);
                 self.transition(id, group, KeyState::Stale);
                 continue;
@@ -104,16 +109,18 @@ impl Queues {
         for queue in stored {
             self.restore(queue, now);
         }
-        // If events without a route have gone, the later events of their keys may be able to continue.
+        // If events without a route have gone, the later events of their keys may be able to
+        // continue.
         self.retry_keys_waiting_behind(&changed);
         self.groups.remove_unused();
         settled
     }
 
-    /// Retries the queues that start at `first_places`, which the store has selected for an operator's request.
+    /// Retries the queues that start at `first_places`, which the store has selected for an
+    /// operator's request.
     ///
-    /// The operator may also have meant events that exist only in memory, which the store cannot select. The backoff of every
-    /// group with such events is therefore reset too.
+    /// The operator may also have meant events that exist only in memory, which the store cannot
+    /// select. The backoff of every group with such events is therefore reset too.
     pub fn retry_now(&mut self, first_places: &HashSet<Place>, now: Instant) {
         let is_selected =
             |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
@@ -136,7 +143,8 @@ impl Queues {
         let mut backoff = self.backoff(&cause, now);
         backoff.due = 0; // `due` counts from the start of the session, so the backoff has already ended.
 
-        // If the key has earlier events without a route, this queue waits for them, and joins their group.
+        // If the key has earlier events without a route, this queue waits for them, and joins their
+        // group.
         //
         // The summary has no table-wide key, so the events with unknown keys are found only by the
         // first retry.
@@ -145,8 +153,9 @@ impl Queues {
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
-        // `reconcile` has set `stored_count` to 0 for each key that it restores. A nonzero count thus means that the store has listed an
-        // older queue with the same ID. The key was already restored from that queue, which must not be overwritten.
+        // `reconcile` has set `stored_count` to 0 for each key that it restores. A nonzero count
+        // thus means that the store has listed an older queue with the same ID. The key was
+        // already restored from that queue, which must not be overwritten.
         if self.keys.get(&id).is_none_or(|key| key.stored_count == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| {
@@ -156,15 +165,17 @@ impl Queues {
         }
     }
 
-    /// The blocked keys that are stale, or whose stored events differ from `stored`. The result can have duplicates.
+    /// The blocked keys that are stale, or whose stored events differ from `stored`. The result can
+    /// have duplicates.
     fn differing_keys(&self, stored: &[StoredQueue]) -> Vec<QueueId> {
         let mut agreeing = HashSet::new();
         let mut differing = self.stale.clone();
         for queue in stored {
             let Some(key) = self.keys.get(&queue.id) else { continue };
             let starts_at_same_event = match key.retry() {
-                // During a retry, `next_page_start` has moved past the key's first stored row, so the two cannot be compared.
-                // They are assumed to match, unless a failed request may have changed the rows.
+                // During a retry, `next_page_start` has moved past the key's first stored row, so
+                // the two cannot be compared. They are assumed to match, unless a
+                // failed request may have changed the rows.
                 Some(_) => !self.has_uncertain_change,
                 None => key.next_page_start == queue.first,
             };
@@ -181,7 +192,8 @@ impl Queues {
         differing.into_iter().chain(unmatched.map(|(id, _)| *id)).collect()
     }
 
-    /// Removes the held events that were skipped, or that the store now has. Returns them, and the keys that they belonged to.
+    /// Removes the held events that were skipped, or that the store now has. Returns them, and the
+    /// keys that they belonged to.
     fn take_settled_held_events(
         &mut self,
         is_skipped: impl Fn(&HeldEvent) -> bool,
@@ -208,7 +220,8 @@ impl Queues {
         (events, ids)
     }
 
-    /// Gives each of these groups the cause of its oldest stored queue, because its present cause may name a skipped event.
+    /// Gives each of these groups the cause of its oldest stored queue, because its present cause
+    /// may name a skipped event.
     fn refresh_causes(&mut self, mut groups: HashSet<GroupId>, stored: &[StoredQueue]) {
         for StoredQueue { cause, .. } in stored {
             // Removing the group from the set ensures that only its first queue is used.

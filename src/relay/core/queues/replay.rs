@@ -15,7 +15,8 @@ pub struct Replay {
     stored: HashSet<(Place, String)>,
     /// The highest place in `stored`, or `None` if that is empty.
     last_stored: Option<Place>,
-    /// The position that must be durable on the database's standbys before the events in `stored` may be confirmed.
+    /// The position that must be durable on the database's standbys before the events in `stored`
+    /// may be confirmed.
     barrier: Position,
     /// The highest place that this session has read from the source.
     last_read: Option<Place>,
@@ -28,12 +29,13 @@ impl Replay {
         !self.is_pending
     }
 
-    /// Replaces the list of stored events, after the store has been read. A replay starts if the newest of them is newer than
-    /// both the previous list and everything that this session has read, because the source has yet to deliver it.
+    /// Replaces the list of stored events, after the store has been read. A replay starts if the
+    /// newest of them is newer than both the previous list and everything that this session has
+    /// read, because the source has yet to deliver it.
     pub fn set_stored(&mut self, stored: HashSet<(Place, String)>, barrier: Position) {
         let last_stored = stored.iter().map(|(place, _)| *place).max();
-        // A replay usually starts with the session. It can also start later, if another instance has taken over unnoticed, and
-        // has parked events that this one has not read yet.
+        // A replay usually starts with the session. It can also start later, if another instance
+        // has taken over unnoticed, and has parked events that this one has not read yet.
         if let Some(new_last) = last_stored
             && self.last_stored.is_none_or(|previous_last| new_last > previous_last)
             && self.last_read.is_none_or(|last_read| new_last > last_read)
@@ -52,14 +54,16 @@ impl Replay {
         }
     }
 
-    /// Records that the source has delivered this event. Returns the barrier if the store already has the event.
+    /// Records that the source has delivered this event. Returns the barrier if the store already
+    /// has the event.
     pub fn on_event(&mut self, place: Place, id: &[u8]) -> Option<Position> {
         if self.last_read.is_none_or(|last_read| place > last_read) {
             self.last_read = Some(place);
         }
         let barrier = self.barrier_if_stored(place, id)?;
-        // End the replay now instead of at the transaction's commit. Events that wait behind the stored ones could fill the
-        // window before that commit is read, and no retry could free it while the replay lasts.
+        // End the replay now instead of at the transaction's commit. Events that wait behind the
+        // stored ones could fill the window before that commit is read, and no retry could
+        // free it while the replay lasts.
         if self.last_stored == Some(place) {
             self.is_pending = false;
         }

@@ -1,4 +1,5 @@
-//! Describes the held and parked events for the relay's status: how many there are, why they wait, and how to fix that.
+//! Describes the held and parked events for the relay's status: how many there are, why they wait,
+//! and how to fix that.
 //!
 //! The status shows each failure group as an *obstacle*.
 
@@ -65,7 +66,8 @@ impl Queues {
         is_reachable: impl Fn(SinkIndex) -> bool,
         now: Instant,
     ) -> ParkedStatus {
-        // This says why the store cannot read or delete parked events, which prevents every retry of them.
+        // This says why the store cannot read or delete parked events, which prevents every retry
+        // of them.
         let retry_failure =
             if self.store.parked_events > 0 { self.catch_up.store_failure(now) } else { None };
 
@@ -101,11 +103,13 @@ impl Queues {
         let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
             events: self.store.parked_events,
-            // The status calls the stored dead letters `settled`. They take room in the store, but are not waiting for delivery.
+            // The status calls the stored dead letters `settled`. They take room in the store, but
+            // are not waiting for delivery.
             settled: self.store.dead_events,
             bytes: self.store.bytes,
             keys,
-            // `waiting` counts the held events. If no key is blocked, those can only be dead letters that are about to be stored.
+            // `waiting` counts the held events. If no key is blocked, those can only be dead
+            // letters that are about to be stored.
             waiting: if self.is_empty() {
                 0
             } else {
@@ -151,7 +155,8 @@ impl Queues {
         by_group
     }
 
-    /// Why the store accepts no events: it is full, or the last write has failed. Returns `None` if it accepts them.
+    /// Why the store accepts no events: it is full, or the last write has failed. Returns `None` if
+    /// it accepts them.
     pub fn write_failure(&self) -> Option<String> {
         let events = self.store.total_events();
         let bytes = self.store.bytes;
@@ -202,8 +207,9 @@ impl Queues {
             .collect();
         halting.sort_unstable_by_key(|event| event.number);
 
-        // A halting event is missing from the held events while it is being retried, but the relay must stay halted meanwhile. If that
-        // leaves the list empty, list the example event from the cause of each such retry's group instead.
+        // A halting event is missing from the held events while it is being retried, but the relay
+        // must stay halted meanwhile. If that leaves the list empty, list the example event
+        // from the cause of each such retry's group instead.
         if halting.is_empty() {
             let retried = self
                 .probes()
@@ -252,7 +258,8 @@ impl Queues {
         sink_name: impl Fn(Option<SinkIndex>) -> String,
     ) -> Vec<Statement> {
         let mut halting = self.halting_events();
-        // Move the transient failures to the end, so that they cannot hide an event that needs an operator.
+        // Move the transient failures to the end, so that they cannot hide an event that needs an
+        // operator.
         halting.sort_by_key(|event| event.failure.class() == FailureClass::Transient);
         let more = halting.len().saturating_sub(MAX_NAMED_EVENTS);
         halting.truncate(MAX_NAMED_EVENTS);
@@ -290,7 +297,8 @@ impl Queues {
         statements
     }
 
-    /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and what it waits for.
+    /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and
+    /// what it waits for.
     pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, HeldFor<'_>)> {
         let (id, event) = self.held.iter().find_map(|(id, held)| Some((id, held.find(number)?)))?;
 
@@ -299,8 +307,8 @@ impl Queues {
         let own_failure = event.rejection.as_ref().map(|refusal| &refusal.failure);
         let is_catching_up = !self.deferred.contains(id)
             && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
-        // Show the event's own failure if the event is at fault or has no group. Otherwise, the group says more about what
-        // the event is waiting for now.
+        // Show the event's own failure if the event is at fault or has no group. Otherwise, the
+        // group says more about what the event is waiting for now.
         let held_for = match (own_failure, cause) {
             (Some(failure), cause) if cause.is_none() || failure.is_caused_by_event() => {
                 HeldFor::Failure { event: &event.id, destination: &event.destination, failure }
@@ -328,7 +336,8 @@ fn describe_group(
 ) -> ObstacleStatus {
     let Cause { sink, destination, failure, event_id: event, since, .. } = group.cause.clone();
     let is_held_up_by_store = counts.stored_events > 0 && is_store_failing;
-    // A recovered group is shown as catching up only if nothing else keeps its events from being delivered.
+    // A recovered group is shown as catching up only if nothing else keeps its events from being
+    // delivered.
     let catching_up = group.is_catching_up()
         && counts.deferred_keys < group.key_count
         && sink.is_none_or(is_reachable)
@@ -342,7 +351,8 @@ fn describe_group(
         fix_for(&failure)
     };
 
-    // A key leaves its group while its held events are retried, so a group without keys is described by its retries.
+    // A key leaves its group while its held events are retried, so a group without keys is
+    // described by its retries.
     let key_count = if group.key_count == 0 { group.running_retries } else { group.key_count };
     ObstacleStatus {
         sink: sink.map(sink_name).unwrap_or_default(),
@@ -367,8 +377,8 @@ fn describe_group(
     }
 }
 
-/// The fix to show for a failure. It is `None` if no fix is known, and the event is at fault itself or matches no route
-/// (`may_skip`). The status then suggests skipping the event.
+/// The fix to show for a failure. It is `None` if no fix is known, and the event is at fault itself
+/// or matches no route (`may_skip`). The status then suggests skipping the event.
 fn fix_for(failure: &Failure) -> Option<String> {
     match failure.known_fix() {
         Some(known_fix) => Some(known_fix.to_owned()),
@@ -400,7 +410,8 @@ mod tests {
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
     use crate::relay::parked::{ParkedTotals, Refusal};
 
-    /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status while every broker is up.
+    /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status
+    /// while every broker is up.
     fn status_at(queues: &mut Queues, now: Instant) -> ParkedStatus {
         queues.observe_catch_up(now);
         queues.report(|_sink| String::new(), |_sink| true, now)
@@ -455,7 +466,8 @@ mod tests {
         let held = queues.held.entry(queue).or_default();
         held.insert(held_event(2, now));
         held.insert(held_event(3, now));
-        // Event 1 returns from the sink after the write of the other two has begun, so it is listed behind them.
+        // Event 1 returns from the sink after the write of the other two has begun, so it is listed
+        // behind them.
         held.writing_count = 2;
         held.insert(held_event(1, now));
 
@@ -507,7 +519,8 @@ mod tests {
         let dead_events = 9;
         let bytes = 900;
         queues.store.set_usage(dead_events, bytes);
-        // There are no groups, so the callbacks for a sink's name and reachability are never called.
+        // There are no groups, so the callbacks for a sink's name and reachability are never
+        // called.
         let status = queues.report(|_| String::new(), |_| true, now);
         // The dead letters take 9 of the store's 10 places for events.
         let used_fraction = status.fill_ratio();

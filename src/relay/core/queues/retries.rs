@@ -1,4 +1,5 @@
-//! Follows each retry of a blocked key to its end, as parking reports the store's answers and the events' outcomes.
+//! Follows each retry of a blocked key to its end, as parking reports the store's answers and the
+//! events' outcomes.
 //!
 //! A retry sends either all held events of a key, or one page of its stored events. For a page, the
 //! key goes through:
@@ -23,8 +24,9 @@ use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
 
-/// A page is *finished* once all its events have an outcome, so that its key only waits for the removal. The removal becomes
-/// urgent once at least one in this many running retries has a finished page.
+/// A page is *finished* once all its events have an outcome, so that its key only waits for the
+/// removal. The removal becomes urgent once at least one in this many running retries has a
+/// finished page.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
 /// Each event that a retry settles adds this many tokens to `budgets.failing_keys`, so that retries
 /// speed up while they succeed.
@@ -33,7 +35,8 @@ const RETRY_TOKENS_PER_SUCCESS: f64 = 2.0;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RetryId(u32);
 
-/// One attempt to deliver events of one key. It ends once each has an outcome, and the delivered ones have left the store.
+/// One attempt to deliver events of one key. It ends once each has an outcome, and the delivered
+/// ones have left the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyRetry {
     pub(super) queue: QueueId,
@@ -42,7 +45,8 @@ pub(super) struct KeyRetry {
     pub(super) kind: RetryKind,
     /// How many of the retry's events are queued for the sink or in flight.
     pub(super) in_flight: usize,
-    /// The bytes of the [load capacity](super::capacity) that each event takes: the page's average, or 0 for held events.
+    /// The bytes of the [load capacity](super::capacity) that each event takes: the page's
+    /// average, or 0 for held events.
     pub(super) cost_per_event: usize,
     /// How many delivered events of the page are still in the store.
     pub(super) awaiting_removal: usize,
@@ -50,7 +54,8 @@ pub(super) struct KeyRetry {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RetryKind {
-    /// The retry sends the key's held events. The key is unblocked meanwhile, so new events follow them in the sink's lane.
+    /// The retry sends the key's held events. The key is unblocked meanwhile, so new events follow
+    /// them in the sink's lane.
     Held {
         /// One of the events has halted the relay, which stays halted until a retry succeeds.
         is_halted: bool,
@@ -74,7 +79,8 @@ pub(super) struct Retries {
     pub(super) loaded_events: usize,
     /// How many bytes of the [load capacity](super::capacity) those events occupy.
     pub(super) loaded_cost: usize,
-    /// How many pages have finished since the latest removal began. Their keys are idle until the next removal.
+    /// How many pages have finished since the latest removal began. Their keys are idle until the
+    /// next removal.
     finished_pages: usize,
     /// The retries whose pages the pending load is reading.
     pub(super) loading: Vec<RetryId>,
@@ -95,8 +101,8 @@ impl Queues {
         self.retries.delivered.iter().map(|(place, _)| *place)
     }
 
-    /// Takes the store's answer to a load, and returns the events to send. An answer has a size limit, so it can lack some of
-    /// the requested pages, whose keys then wait again.
+    /// Takes the store's answer to a load, and returns the events to send. An answer has a size
+    /// limit, so it can lack some of the requested pages, whose keys then wait again.
     pub fn on_loaded(&mut self, pages: Vec<ParkedPage>) -> Vec<(QueueId, RetryId, ParkedEvent)> {
         let mut pages: HashMap<_, _> = pages.into_iter().map(|page| (page.first, page)).collect();
         let mut events = Vec::new();
@@ -104,10 +110,12 @@ impl Queues {
             let Some((id, key)) = self.key_of_retry(retry) else { continue };
             let Some(StoredPage { first, .. }) = self.current_page(&key) else { continue };
             let page = pages.remove(&first);
-            // An empty page means that its first event was deleted from the store, although the key may have others.
+            // An empty page means that its first event was deleted from the store, although the key
+            // may have others.
             let is_stale = page.as_ref().is_some_and(|page| page.events.is_empty());
 
-            // The page must not overtake an earlier event that was rejected and held during the load.
+            // The page must not overtake an earlier event that was rejected and held during the
+            // load.
             if let Some(page) = page
                 && page.events.first().is_some_and(|event| event.place <= self.first_held_place(id))
             {
@@ -133,13 +141,14 @@ impl Queues {
         events
     }
 
-    /// Records a page as loaded, and returns its events up to the first one that must wait. An event must wait for an
-    /// earlier one of its key that is held or has no route.
+    /// Records a page as loaded, and returns its events up to the first one that must wait. An
+    /// event must wait for an earlier one of its key that is held or has no route.
     fn accept_page(&mut self, id: QueueId, retry: RetryId, page: ParkedPage) -> Vec<ParkedEvent> {
         let ParkedPage { first, mut events, next } = page;
         let first = events.first().map_or(first, |it| it.place);
-        // Cut the page at the key's first unrouted or held event. `max(first)` keeps the page's first event even if an unrouted event
-        // precedes it. That cannot reorder the key: parking checks each loaded event before sending it, and if it finds an earlier
+        // Cut the page at the key's first unrouted or held event. `max(first)` keeps the page's
+        // first event even if an unrouted event precedes it. That cannot reorder the key:
+        // parking checks each loaded event before sending it, and if it finds an earlier
         // unrouted event, it blocks the key with that event's failure instead.
         let unrouted_limit =
             self.first_unrouted_place(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
@@ -148,8 +157,9 @@ impl Queues {
 
         let page_len = events.len() as u32;
         self.update_stored(id, |key| {
-            // An operator may have added or deleted rows, so correct the count. `next` is the place of the first event after the
-            // page. If there is one, the store has at least one event more than the page, and otherwise exactly the page.
+            // An operator may have added or deleted rows, so correct the count. `next` is the place
+            // of the first event after the page. If there is one, the store has at
+            // least one event more than the page, and otherwise exactly the page.
             key.stored_count =
                 if next.is_some() { key.stored_count.max(page_len + 1) } else { page_len };
             let first_cut_off = events.get(count).map(|event| event.place);
@@ -171,8 +181,9 @@ impl Queues {
         group.loaded_cost += count * cost_per_event;
         self.retries.loaded_events += count;
         self.retries.loaded_cost += count * cost_per_event;
-        // The group with the lowest `last_turn` loads next. It is updated here rather than when the page is requested, so that
-        // a group does not lose its turn if the store's answer lacks its page.
+        // The group with the lowest `last_turn` loads next. It is updated here rather than when the
+        // page is requested, so that a group does not lose its turn if the store's answer
+        // lacks its page.
         if group.has_recovered() {
             self.turns_taken += 1;
             group.last_turn = self.turns_taken;
@@ -180,7 +191,8 @@ impl Queues {
         events
     }
 
-    /// Ends the retries of a failed load as if the store had omitted every page, and makes their groups back off.
+    /// Ends the retries of a failed load as if the store had omitted every page, and makes their
+    /// groups back off.
     pub fn on_load_failed(&mut self, now: Instant) {
         for retry in self.retries.loading.iter().filter_map(|id| self.retries.all.get(id)) {
             self.groups.get_mut(retry.group).back_off(now);
@@ -188,7 +200,8 @@ impl Queues {
         self.on_loaded(Vec::new());
     }
 
-    /// Records that an event was delivered, dropped or dead-lettered. Does nothing unless it belongs to a retry.
+    /// Records that an event was delivered, dropped or dead-lettered. Does nothing unless it
+    /// belongs to a retry.
     pub fn on_settled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
         let group = self.retry_mut(retry).group;
@@ -210,8 +223,8 @@ impl Queues {
         self.finish_event(retry);
     }
 
-    /// Records that an event has left its sink undelivered, if it belongs to a retry. A stored event will be loaded again,
-    /// but the caller must hold any other event again.
+    /// Records that an event has left its sink undelivered, if it belongs to a retry. A stored
+    /// event will be loaded again, but the caller must hold any other event again.
     pub fn on_recalled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
         if let Some((id, key)) = self.key_of_retry(retry) {
@@ -221,7 +234,8 @@ impl Queues {
         self.finish_event(retry);
     }
 
-    /// Records the rejection of an event in a page. The page's first failure determines the key's new group and backoff.
+    /// Records the rejection of an event in a page. The page's first failure determines the key's
+    /// new group and backoff.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
@@ -237,13 +251,15 @@ impl Queues {
         !(self.retries.removing.is_empty() && self.retries.delivered.is_empty())
     }
 
-    /// Whether so many keys wait for a removal that it should start now, instead of at the core's next periodic tick. Removals
-    /// are batched because each costs a commit, and one per acknowledgement would keep the database busy.
+    /// Whether so many keys wait for a removal that it should start now, instead of at the core's
+    /// next periodic tick. Removals are batched because each costs a commit, and one per
+    /// acknowledgement would keep the database busy.
     pub fn is_removal_urgent(&self) -> bool {
         self.retries.finished_pages * RETRIES_PER_FINISHED_PAGE >= self.retries.all.len()
     }
 
-    /// Starts a removal and returns its rows. Returns `None` if there are none, or if a removal is already pending.
+    /// Starts a removal and returns its rows. Returns `None` if there are none, or if a removal is
+    /// already pending.
     pub fn begin_removal(&mut self) -> Option<Vec<Place>> {
         if !self.retries.removing.is_empty() || self.retries.delivered.is_empty() {
             return None;
@@ -254,8 +270,9 @@ impl Queues {
         Some(places)
     }
 
-    /// Completes a removal. The store has deleted `deleted` of its rows. The other rows are those of dead-lettered events, which leave
-    /// their keys but stay in the store. Returns the held events that may now be sent, in commit order.
+    /// Completes a removal. The store has deleted `deleted` of its rows. The other rows are those
+    /// of dead-lettered events, which leave their keys but stay in the store. Returns the held
+    /// events that may now be sent, in commit order.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
         let rows = std::mem::take(&mut self.retries.removing);
         let events_before = self.store.total_events();
@@ -275,7 +292,8 @@ impl Queues {
         // The sizes of the deleted rows are unknown, so they are assumed to be average.
         let average_row_bytes = self.store.bytes.checked_div(events_before).unwrap_or(0);
         self.store.bytes = average_row_bytes * self.store.total_events();
-        // If the removed events had no route, the later, routed events of their keys may now be retried.
+        // If the removed events had no route, the later, routed events of their keys may now be
+        // retried.
         self.retry_keys_waiting_behind(&advanced_keys);
         released.sort_by_key(|(_, event)| event.number);
         released
@@ -314,7 +332,8 @@ impl Queues {
         *last_id
     }
 
-    /// The key whose state refers to this retry. There is none for held events, or once the key is stale.
+    /// The key whose state refers to this retry. There is none for held events, or once the key is
+    /// stale.
     pub(super) fn key_of_retry(&self, retry: RetryId) -> Option<(QueueId, BlockedKey)> {
         let id = self.retries.all.get(&retry)?.queue;
         self.keys.get(&id).filter(|key| key.retry() == Some(retry)).map(|key| (id, *key))
@@ -332,7 +351,8 @@ impl Queues {
         self.retries.all.get_mut(&retry).expect("a retry outlives its events")
     }
 
-    /// Records that one event of a retry has left its sink, whatever the outcome, and frees its part of the load capacity.
+    /// Records that one event of a retry has left its sink, whatever the outcome, and frees its
+    /// part of the load capacity.
     fn finish_event(&mut self, retry: RetryId) {
         let record = self.retry_mut(retry);
         record.in_flight -= 1;
@@ -349,8 +369,8 @@ impl Queues {
         self.advance_retry(retry);
     }
 
-    /// Moves a retry and its key to their next state, once none of its events is in flight. Returns the held events that
-    /// this releases, which can happen only after a removal.
+    /// Moves a retry and its key to their next state, once none of its events is in flight. Returns
+    /// the held events that this releases, which can happen only after a removal.
     fn advance_retry(&mut self, retry: RetryId) -> Vec<(RetryId, HeldEvent)> {
         let KeyRetry { group, in_flight, awaiting_removal, .. } = *self.retry_mut(retry);
         if in_flight > 0 {
@@ -363,7 +383,8 @@ impl Queues {
         }
 
         let Some((id, key)) = owner else { return Vec::new() };
-        // A delivery resets the key's backoff to the default and a rejection sets it, so the default means that nothing failed.
+        // A delivery resets the key's backoff to the default and a rejection sets it, so the
+        // default means that nothing failed.
         let was_page_delivered =
             key.state == KeyState::Removing(retry) && key.backoff == KeyBackoff::default();
         if awaiting_removal > 0 {
@@ -371,13 +392,15 @@ impl Queues {
         } else if key.next_page().is_none() {
             return self.release_held(id, key.group);
         } else if was_page_delivered && !self.groups.get_mut(key.group).has_recovered() {
-            // This key works, so the failures of other keys in its group must not delay its next page. In a recovered group, which
-            // has no such delay, the key instead waits for its turn below.
+            // This key works, so the failures of other keys in its group must not delay its next
+            // page. In a recovered group, which has no such delay, the key instead
+            // waits for its turn below.
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);
-            // `transition` has appended the key to a waiting list of its group. `key` still has the previous state: if that is
-            // `Loading`, no page was sent, so the key is rotated to the front of the list and keeps its turn.
+            // `transition` has appended the key to a waiting list of its group. `key` still has the
+            // previous state: if that is `Loading`, no page was sent, so the key is
+            // rotated to the front of the list and keeps its turn.
             if key.state == KeyState::Loading(retry) {
                 self.groups.get_mut(key.group).waiting.list_for(key.backoff).rotate_right(1);
             }

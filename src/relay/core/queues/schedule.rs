@@ -26,28 +26,32 @@ use crate::outbox::Place;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::budget::RetryBudget;
 
-/// The most events of one load. The store runs one job at a time, so a larger load would delay the deletion of delivered
-/// pages. A key cannot continue until its delivered page is deleted.
+/// The most events of one load. The store runs one job at a time, so a larger load would delay the
+/// deletion of delivered pages. A key cannot continue until its delivered page is deleted.
 const MAX_EVENTS_PER_LOAD: usize = 1000;
-/// One load serves up to this many keys of recovered groups, and separately up to this many keys of failing groups.
+/// One load serves up to this many keys of recovered groups, and separately up to this many keys of
+/// failing groups.
 const MAX_KEYS_PER_LOAD: usize = 100;
-/// The search of a list for keys that can be retried stops after passing over this many that cannot.
+/// The search of a list for keys that can be retried stops after passing over this many that
+/// cannot.
 const MAX_PASSED_OVER_KEYS: usize = 1000;
 /// No further probes start while a sink's failing groups have this many retries running.
 pub const MAX_PROBES_PER_SINK: usize = 32;
 /// No key is retried by its own backoff while its group has this many retries running.
 const MAX_PROBES_PER_GROUP: usize = 16;
-/// Up to this many groups, probes need no token from [`KeyRetryBudgets`]. More groups suggest a route that puts an ID
-/// into the destination's name, so that every key is a group of its own. Probing each group then amounts to retrying
-/// each key, and needs the same rate limit.
+/// Up to this many groups, probes need no token from [`KeyRetryBudgets`]. More groups suggest a
+/// route that puts an ID into the destination's name, so that every key is a group of its own.
+/// Probing each group then amounts to retrying each key, and needs the same rate limit.
 const MAX_GROUPS_WITH_FREE_PROBES: usize = 100;
 
-/// Limits the rate of the retries that keys get by their own backoff, because each can cost a query and a write.
+/// Limits the rate of the retries that keys get by their own backoff, because each can cost a query
+/// and a write.
 #[derive(Debug)]
 pub(super) struct KeyRetryBudgets {
     /// The budget for keys whose event is not known to be invalid.
     pub(super) failing_keys: RetryBudget,
-    /// The budget for invalid events is smaller, because each rejection can force the Kafka sink to replace its producer.
+    /// The budget for invalid events is smaller, because each rejection can force the Kafka sink
+    /// to replace its producer.
     invalid_events: RetryBudget,
 }
 
@@ -77,8 +81,9 @@ enum Candidates {
 /// The retries that one call of [`Queues::begin_retries`] has started.
 #[derive(Debug, Default)]
 pub struct RetryBatch {
-    /// The held events to send, each with the ID of its key's retry. They are in commit order, because the caller routes
-    /// them again one by one: an event that still has no route must block its key before that key's later events are sent.
+    /// The held events to send, each with the ID of its key's retry. They are in commit order,
+    /// because the caller routes them again one by one: an event that still has no route must
+    /// block its key before that key's later events are sent.
     pub held: Vec<(RetryId, HeldEvent)>,
     /// The place at which each page to load starts.
     pub pages: Vec<Place>,
@@ -102,12 +107,14 @@ enum KeyReadiness {
 }
 
 impl Queues {
-    /// Whether [`Self::begin_retries`] may find something to start: a due key, or a group that may retry a waiting key.
+    /// Whether [`Self::begin_retries`] may find something to start: a due key, or a group that may
+    /// retry a waiting key.
     pub fn has_due_retry(&self, now: Instant) -> bool {
         !self.due.is_empty() || self.groups.all.values().any(|it| it.may_retry(now))
     }
 
-    /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
+    /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff
+    /// has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         // Plan the size of a turn, by dividing the capacity among the keys of the recovered groups.
         let recovered_groups = self
@@ -121,7 +128,8 @@ impl Queues {
         let mut batch = RetryBatch { plan, ..RetryBatch::default() };
 
         self.retry_candidates(Candidates::Due, usize::MAX, &mut batch);
-        // This stays true as long as no page belongs to a due key or a turn. It determines the page size below.
+        // This stays true as long as no page belongs to a due key or a turn. It determines the page
+        // size below.
         let mut only_probes = batch.pages.is_empty();
 
         let mut probes_by_sink = HashMap::<_, usize>::new();
@@ -131,8 +139,9 @@ impl Queues {
             }
         }
 
-        // Sort the groups that may retry. Those that have failed repeatedly go last. Otherwise the group whose last turn is
-        // longest ago goes first, then the one whose backoff ended first, and then the newest, which has the highest ID.
+        // Sort the groups that may retry. Those that have failed repeatedly go last. Otherwise the
+        // group whose last turn is longest ago goes first, then the one whose backoff ended
+        // first, and then the newest, which has the highest ID.
         let ready = self
             .groups
             .all
@@ -156,7 +165,8 @@ impl Queues {
             let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
-                // Failed keys go first, because the untried keys would otherwise use up all the room.
+                // Failed keys go first, because the untried keys would otherwise use up all the
+                // room.
                 //
                 // If keys can fail independently, a failed key may fail again although its group
                 // has recovered. The retry allowance then includes only `early_retries` failed
@@ -181,7 +191,8 @@ impl Queues {
                     }
                 }
             }
-            // Also retry the keys whose own backoff has ended. They count towards the sink's limit on probes.
+            // Also retry the keys whose own backoff has ended. They count towards the sink's limit
+            // on probes.
             while *probes_of_sink < MAX_PROBES_PER_SINK
                 && self.retry_expired_key(id, now, &mut batch)
             {
@@ -196,8 +207,8 @@ impl Queues {
         batch
     }
 
-    /// Returns the most events to read for each page, so that the load takes at most half of the free capacity. The batch
-    /// must have at least one page.
+    /// Returns the most events to read for each page, so that the load takes at most half of the
+    /// free capacity. The batch must have at least one page.
     fn page_size(&self, batch: &RetryBatch) -> usize {
         // A batch is not tied to one group, so no group's cost is subtracted.
         let group_cost = 0;
@@ -222,7 +233,8 @@ impl Queues {
         if batch.turns == 0 {
             return room > batch.plan.refill_threshold;
         }
-        // A further turn must stay within the limits of one load, and needs room beyond the expected cost of the earlier turns.
+        // A further turn must stay within the limits of one load, and needs room beyond the
+        // expected cost of the earlier turns.
         let max_turns = MAX_KEYS_PER_LOAD.min(MAX_EVENTS_PER_LOAD / batch.plan.events);
         batch.turns < max_turns && room > batch.turns * batch.plan.cost
     }
@@ -256,7 +268,8 @@ impl Queues {
         }
     }
 
-    /// Retries the keys that may have waited behind events without a route. `advanced` lists the queues that events have just left.
+    /// Retries the keys that may have waited behind events without a route. `advanced` lists the
+    /// queues that events have just left.
     ///
     /// An unrouted event blocks its key's later events in the queue of every sink, so those queues
     /// become due when its own advances.
@@ -267,7 +280,8 @@ impl Queues {
         }
     }
 
-    /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns whether it did.
+    /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns
+    /// whether it did.
     fn retry_expired_key(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
         let group = self.groups.get_mut(id);
         let may_retry = group.retries_each_key()
@@ -358,9 +372,11 @@ impl Queues {
             return KeyReadiness::Paused;
         }
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
-            // The key has only held events, which cannot be sent while they are being written to the store.
+            // The key has only held events, which cannot be sent while they are being written to
+            // the store.
             None => self.held.get(&id).is_some_and(|it| it.writing_count > 0),
-            // The page that starts at `first` must not overtake an earlier event of its key. That is possible in three cases:
+            // The page that starts at `first` must not overtake an earlier event of its key. That
+            // is possible in three cases:
             // - The replay has not ended.
             // - An earlier event is held in memory, and must be stored first.
             // - The key is deferred.
@@ -372,7 +388,8 @@ impl Queues {
                 return KeyReadiness::AwaitsEarlierEvents;
             }
             Some(_) => {
-                // `loading` has an entry for each page of this batch. Any further entries belong to an unanswered load.
+                // `loading` has an entry for each page of this batch. Any further entries belong to
+                // an unanswered load.
                 let awaits_earlier_load = self.retries.loading.len() > batch.pages.len();
                 awaits_earlier_load || !self.has_room_for_page(id, batch)
             }
@@ -388,8 +405,9 @@ impl Queues {
             return;
         };
 
-        // Until the store answers, no event of the page is in flight, and its end is unknown. So `last` is a placeholder,
-        // and `Place::MAX` says that the key has no further page to load for now.
+        // Until the store answers, no event of the page is in flight, and its end is unknown. So
+        // `last` is a placeholder, and `Place::MAX` says that the key has no further page
+        // to load for now.
         let page = RetryKind::Stored(StoredPage { first, last: first });
         let in_flight = 0;
         let retry = self.add_retry(id, key.group, page, in_flight);

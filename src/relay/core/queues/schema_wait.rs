@@ -14,8 +14,8 @@ use super::{Cause, HeldEvent, HeldEvents, QueueId, Queues, RetryId};
 /// The error code that identifies a schema wait.
 pub const SCHEMA_REFRESH: &str = "schema_refresh";
 
-/// Events that have waited this long are parked like any others. That can happen if hundreds of the registry's subjects
-/// need a refresh.
+/// Events that have waited this long are parked like any others. That can happen if hundreds of the
+/// registry's subjects need a refresh.
 const MAX_WAIT_IN_MEMORY: Duration = Duration::from_secs(30);
 
 impl Cause {
@@ -30,8 +30,9 @@ impl Queues {
         !self.in_memory_schema_waits().is_empty()
     }
 
-    /// Ends every schema wait. Keys with all their events in memory are unblocked, and those events are returned in commit
-    /// order for a retry. Keys that also have parked events are scheduled for a retry without backoff.
+    /// Ends every schema wait. Keys with all their events in memory are unblocked, and those events
+    /// are returned in commit order for a retry. Keys that also have parked events are
+    /// scheduled for a retry without backoff.
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.in_memory_schema_waits();
         let mut released = Vec::new();
@@ -41,13 +42,15 @@ impl Queues {
             let Some(group) = self.group_of(id) else { continue };
             released.extend(self.release_held(id, group));
         }
-        // The keys that are left in these groups have events that are parked, or being written to the store. Make them due for a retry.
+        // The keys that are left in these groups have events that are parked, or being written to
+        // the store. Make them due for a retry.
         self.retry_groups(Cause::is_schema_wait);
         released.sort_by_key(|(_, event)| event.number);
         released
     }
 
-    /// Whether this key's `held` events are exempt from parking, because it is in a recent schema wait and has nothing stored.
+    /// Whether this key's `held` events are exempt from parking, because it is in a recent schema
+    /// wait and has nothing stored.
     pub(super) fn stays_in_memory_for_schema_refresh(
         &self,
         id: QueueId,

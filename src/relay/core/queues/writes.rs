@@ -1,8 +1,10 @@
 //! Decides which held events are written to the store, and tracks how full it is.
 //!
-//! Parking calls [`Queues::begin_write`], and reports the store's answer. Only one write is pending at a time.
+//! Parking calls [`Queues::begin_write`], and reports the store's answer. Only one write is pending
+//! at a time.
 //!
-//! - A write is *required* if stored events could never be retried without it. It is made even if the store is full.
+//! - A write is *required* if stored events could never be retried without it. It is made even if
+//!   the store is full.
 //! - A queue is *halted* if it has a halting event. Its events may be copied to the store, which
 //!   does not settle them.
 //! - The *allowance* is the parking allowance, which applies to the events of unavailable
@@ -25,8 +27,8 @@ use crate::relay::parked::{ParkedState, ParkedTotals};
 const PARKING_DELAY: Duration = Duration::from_secs(10);
 /// How long to wait after a failed write before the next one.
 const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
-/// An oversized event is stored as a reference to its outbox row. If that row is missing, the write is repeated after this
-/// time, because the slot can deliver a row before queries see it.
+/// An oversized event is stored as a reference to its outbox row. If that row is missing, the write
+/// is repeated after this time, because the slot can deliver a row before queries see it.
 const MISSING_ROW_DELAY: Duration = Duration::from_secs(10);
 /// The size limit of one write. Its last event may exceed the limit on bytes.
 const MAX_WRITE_SIZE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
@@ -38,8 +40,9 @@ pub enum Flush {
     Overdue,
     /// Writes events without that delay, usually because the window is filling up.
     All,
-    /// Writes all events before a stop, even beyond the [`CatchUpLimit`]. An event that stayed in memory would hold back the
-    /// confirmed position, so a restart would send every later event again.
+    /// Writes all events before a stop, even beyond the [`CatchUpLimit`]. An event that stayed in
+    /// memory would hold back the confirmed position, so a restart would send every later event
+    /// again.
     ForStop,
     /// Writes all events, and copies of halted ones, so that an operator's request finds them.
     ForRequest,
@@ -49,8 +52,9 @@ pub enum Flush {
 pub(super) enum WriteMode {
     /// Moves the events to the store, which settles them.
     Park,
-    /// Parks this many leading events of a halted queue, which would normally stay in memory. This avoids a deadlock: held
-    /// events are not sent while their key has stored ones, and the stored ones are not retried until these events are stored.
+    /// Parks this many leading events of a halted queue, which would normally stay in memory. This
+    /// avoids a deadlock: held events are not sent while their key has stored ones, and the
+    /// stored ones are not retried until these events are stored.
     ParkHalted(usize),
     /// Writes copies of a halted queue's events, which stay in memory and unsettled.
     Copy,
@@ -83,13 +87,15 @@ impl StoreWrites {
         self.total_events() >= self.limits.events || self.bytes >= self.limits.bytes
     }
 
-    /// Replaces the estimates with the store's own counts, because an operator may have deleted dead letters.
+    /// Replaces the estimates with the store's own counts, because an operator may have deleted
+    /// dead letters.
     pub fn set_usage(&mut self, dead_events: u64, bytes: u64) {
         self.dead_events = dead_events;
         self.bytes = bytes;
     }
 
-    /// The most that the next write may contain. A full store gets only required writes, which may exceed its limits.
+    /// The most that the next write may contain. A full store gets only required writes, which may
+    /// exceed its limits.
     fn write_limit(&self) -> ParkedTotals {
         if self.is_full() {
             return MAX_WRITE_SIZE;
@@ -123,8 +129,9 @@ struct PlannedWrite {
 }
 
 impl Queues {
-    /// Starts a write, and returns its events, each with its queue and the state that it will have in the store. The events
-    /// of unavailable destinations may cost `allowance` bytes, unless their write is required.
+    /// Starts a write, and returns its events, each with its queue and the state that it will have
+    /// in the store. The events of unavailable destinations may cost `allowance` bytes, unless
+    /// their write is required.
     pub fn begin_write(
         &mut self,
         flush: Flush,
@@ -141,12 +148,14 @@ impl Queues {
         // Decide which queues to write, and how.
         let plan = |(id, held): (&QueueId, &HeldEvents)| {
             let first = held.events.front()?;
-            // Tests can cap every backoff at `max_wait`, which is otherwise unlimited. The delay then shrinks to a third of
-            // that cap, so that an event is still parked before its next retry.
+            // Tests can cap every backoff at `max_wait`, which is otherwise unlimited. The delay
+            // then shrinks to a third of that cap, so that an event is still parked
+            // before its next retry.
             let is_overdue =
                 now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
-            // The allowance limits only the optional parking of events whose destination is unavailable.
+            // The allowance limits only the optional parking of events whose destination is
+            // unavailable.
             let uses_allowance = required.is_none()
                 && !held.is_halted()
                 && allowance < u64::MAX
@@ -196,11 +205,13 @@ impl Queues {
                 let fits_catch_up =
                     events < catch_up_room.events && bytes + size <= catch_up_room.bytes;
                 if is_catch_up_write && !fits_catch_up {
-                    // Reset the status's estimate of when the catch-up ends, because a backlog of unknown size is waiting.
+                    // Reset the status's estimate of when the catch-up ends, because a backlog of
+                    // unknown size is waiting.
                     self.catch_up.on_limit_reached();
                     break;
                 }
-                // An event that does not fit still uses up the allowance, so that smaller, later events cannot starve it.
+                // An event that does not fit still uses up the allowance, so that smaller, later
+                // events cannot starve it.
                 if uses_allowance {
                     allowance = allowance.saturating_sub(parking_cost(&event.event));
                     if allowance == 0 {
@@ -210,8 +221,9 @@ impl Queues {
                 events += 1;
                 bytes += size;
                 held.writing_count += 1;
-                // An event with a value that was too large to read is stored as a reference to its outbox row, which fails if
-                // that row is missing. The key's later events must not be stored without it, so they wait for another write.
+                // An event with a value that was too large to read is stored as a reference to its
+                // outbox row, which fails if that row is missing. The key's later
+                // events must not be stored without it, so they wait for another write.
                 if event.has_omitted_value {
                     break;
                 }
@@ -235,11 +247,13 @@ impl Queues {
 
     /// Returns how to write this queue, if a write is required.
     ///
-    /// A key's stored events are not retried until two conditions hold, each of which can need a write:
+    /// A key's stored events are not retried until two conditions hold, each of which can need a
+    /// write:
     ///
     /// - The key has no earlier event in memory. Any such event must therefore be stored.
-    /// - The replay has ended, for which the source must keep reading. Held events of any key can prevent that: they fill the
-    ///   window, and a source that reads from a table may wait for them to be settled.
+    /// - The replay has ended, for which the source must keep reading. Held events of any key can
+    ///   prevent that: they fill the window, and a source that reads from a table may wait for them
+    ///   to be settled.
     fn required_write(
         &self,
         id: QueueId,
@@ -254,8 +268,9 @@ impl Queues {
         };
         let is_replaying = !self.replay.is_complete();
         if held.is_halted() {
-            // Halted events normally stay in memory, so only those that precede the stored ones are parked. If they are overdue while
-            // their own key's stored events wait for the replay to end, all are parked, so that the source can continue.
+            // Halted events normally stay in memory, so only those that precede the stored ones are
+            // parked. If they are overdue while their own key's stored events wait for
+            // the replay to end, all are parked, so that the source can continue.
             let stalls_replay = is_replaying && is_overdue && next_stored.is_some();
             let count = if stalls_replay { held.events.len() } else { earlier_events };
             return (count > 0).then_some(WriteMode::ParkHalted(count));
@@ -265,8 +280,9 @@ impl Queues {
         (earlier_events > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
-    /// Returns how to write this queue if `flush` selects it, so that the position can advance or an operator can see its
-    /// events. `is_withheld` keeps the events in memory, because the allowance is used up or they wait for a schema refresh.
+    /// Returns how to write this queue if `flush` selects it, so that the position can advance or
+    /// an operator can see its events. `is_withheld` keeps the events in memory, because the
+    /// allowance is used up or they wait for a schema refresh.
     fn optional_write(
         &self,
         held: &HeldEvents,
@@ -279,11 +295,13 @@ impl Queues {
                 .then_some(WriteMode::Copy);
         }
         let is_wanted = match flush {
-            // The delay gives a retry the chance to succeed. A dead letter is never retried, so it need not wait.
+            // The delay gives a retry the chance to succeed. A dead letter is never retried, so it
+            // need not wait.
             Flush::Overdue => is_overdue || held.events.front()?.state == ParkedState::Dead,
             Flush::All | Flush::ForStop => true,
-            // The request only has to find the events in the store, which it does already if each has an up-to-date copy there. A dead
-            // letter is written in any case, because it awaits no retry and only this write settles it.
+            // The request only has to find the events in the store, which it does already if each
+            // has an up-to-date copy there. A dead letter is written in any case,
+            // because it awaits no retry and only this write settles it.
             Flush::ForRequest => {
                 !self.is_copied(held) || held.events.front()?.state == ParkedState::Dead
             }
@@ -291,8 +309,9 @@ impl Queues {
         (is_wanted && !is_withheld).then_some(WriteMode::Park)
     }
 
-    /// Completes a write. The store has taken all events but the `missing` ones, which are oversized events whose outbox row
-    /// it did not find. Returns the sequence numbers of the events that this settles, and their total size in bytes.
+    /// Completes a write. The store has taken all events but the `missing` ones, which are
+    /// oversized events whose outbox row it did not find. Returns the sequence numbers of the
+    /// events that this settles, and their total size in bytes.
     pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
         let mut settled = Vec::new();
@@ -301,12 +320,14 @@ impl Queues {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
             let submitted = held.events.range(..held.writing_count);
-            // How many leading events now live only in the store. Those behind a missing one stay in memory.
+            // How many leading events now live only in the store. Those behind a missing one stay
+            // in memory.
             let moved = match mode {
                 WriteMode::Copy => 0,
                 _ => submitted.clone().take_while(is_written).count(),
             };
-            // Any other written event is now both in memory and in the store, so its row counts as a copy.
+            // Any other written event is now both in memory and in the store, so its row counts as
+            // a copy.
             for event in submitted.skip(moved).filter(is_written) {
                 self.record_copy(event);
             }
@@ -356,7 +377,8 @@ impl Queues {
 
     /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
-        // An event that does not fit uses up the allowance, so one such event can keep all queues of unavailable destinations in memory.
+        // An event that does not fit uses up the allowance, so one such event can keep all queues
+        // of unavailable destinations in memory.
         let exceeds_allowance = allowance < u64::MAX
             && self.held_events().any(|held| parking_cost(&held.event) >= allowance);
         let stays_in_memory = |(id, held): (&QueueId, &HeldEvents)| {
@@ -383,7 +405,8 @@ impl Queues {
         self.held.values().any(is_dead_letter_queue)
     }
 
-    /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
+    /// Whether a key waits only for the delivery of its parked events: neither it nor its
+    /// destination is failing.
     fn only_awaits_catch_up(&self, id: QueueId) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
         self.groups.is_catching_up(key.group)
@@ -392,10 +415,12 @@ impl Queues {
             && !self.deferred.contains(&id)
     }
 
-    /// Whether a key waits for an unavailable or paused destination, so that the allowance applies to it. Dead letters are exempt,
-    /// because they would hold back the confirmed position if they had to stay in memory.
+    /// Whether a key waits for an unavailable or paused destination, so that the allowance applies
+    /// to it. Dead letters are exempt, because they would hold back the confirmed position if
+    /// they had to stay in memory.
     fn awaits_recovery(&self, id: QueueId) -> bool {
-        // A cause without a sink belongs to an event that has no route, and so no destination that could recover.
+        // A cause without a sink belongs to an event that has no route, and so no destination that
+        // could recover.
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
         let is_unavailable = |cause: &Cause| {
             self.is_paused(id.sink) || (cause.sink.is_some() && cause.failure.is_unavailability())
@@ -404,7 +429,8 @@ impl Queues {
     }
 }
 
-/// Whether this queue waits for a dead-letter destination. Each dead letter has its own queue, so the first event decides.
+/// Whether this queue waits for a dead-letter destination. Each dead letter has its own queue, so
+/// the first event decides.
 fn is_dead_letter_queue(held: &HeldEvents) -> bool {
     let rejection = held.events.front().and_then(|event| event.rejection.as_ref());
     rejection.is_some_and(|rejection| rejection.dead_letter_cause().is_some())

@@ -11,9 +11,10 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::{ReportSender, ResendOutcome, ResendReport, ResendTicket};
 use crate::routing::Destination;
 
-/// The most live acks that are reported for a watched key between two outcomes of its resent events. In that time, each destination is
-/// reported only once, which normally keeps the reports few. But a route can put the event ID into the destination's name. Every event
-/// then has a new destination, and only this limit bounds the reports.
+/// The most live acks that are reported for a watched key between two outcomes of its resent
+/// events. In that time, each destination is reported only once, which normally keeps the reports
+/// few. But a route can put the event ID into the destination's name. Every event then has a new
+/// destination, and only this limit bounds the reports.
 const MAX_LIVE_ACKS_PER_KEY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -27,15 +28,18 @@ pub struct ResendReporter {
     next_ticket: ResendTicket,
     /// The number of accepted resent events that have no outcome yet.
     in_flight: usize,
-    /// For each watched key, the destinations whose live ack has been reported since the key's last outcome.
+    /// For each watched key, the destinations whose live ack has been reported since the key's
+    /// last outcome.
     reported: HashMap<u64, Vec<Destination>, FixedState>,
-    /// For each incomplete key, the names of the destinations that lack its newest event. A live ack from such a
-    /// destination repairs that, so it is reported even if the key is not watched.
+    /// For each incomplete key, the names of the destinations that lack its newest event. A live
+    /// ack from such a destination repairs that, so it is reported even if the key is not
+    /// watched.
     incomplete: HashMap<u64, Vec<String>, FixedState>,
 }
 
 impl ResendReporter {
-    /// Starts a new watch of `keys`. `incomplete` pairs each incomplete key with a destination that lacks its newest event.
+    /// Starts a new watch of `keys`. `incomplete` pairs each incomplete key with a destination that
+    /// lacks its newest event.
     pub fn watch(&mut self, keys: &[u64], incomplete: Vec<(u64, String)>, reports: ReportSender) {
         self.reports = Some(reports);
         self.first_ticket = self.next_ticket;
@@ -60,20 +64,23 @@ impl ResendReporter {
         self.paused_keys.remove(&key);
     }
 
-    /// Whether a resent event must not be sent, because it belongs to an earlier watch or its key is paused.
+    /// Whether a resent event must not be sent, because it belongs to an earlier watch or its key
+    /// is paused.
     pub fn must_withhold(&self, ticket: ResendTicket, key: Option<u64>) -> bool {
         let is_paused = key.is_some_and(|key| self.paused_keys.contains(&key));
         let is_obsolete = ticket < self.first_ticket;
         is_obsolete || (is_paused && !sabotage::active(Fault::ResendPastFailure))
     }
 
-    /// Records that the core has taken an event from the resender. One call of `on_outcome` must follow.
+    /// Records that the core has taken an event from the resender. One call of `on_outcome` must
+    /// follow.
     pub fn on_accepted(&mut self, ticket: ResendTicket) {
         self.next_ticket = ticket + 1;
         self.in_flight += 1;
     }
 
-    /// Reports the outcome of a resent event unless it is obsolete, and pauses its key if the outcome says so.
+    /// Reports the outcome of a resent event unless it is obsolete, and pauses its key if the
+    /// outcome says so.
     pub fn on_outcome(&mut self, ticket: ResendTicket, key: Option<u64>, outcome: ResendOutcome) {
         self.in_flight -= 1;
         if ticket >= self.first_ticket {
@@ -81,8 +88,9 @@ impl ResendReporter {
                 if outcome.pauses_key {
                     self.paused_keys.insert(key);
                 }
-                // The destination may now have this old event as the key's last one. The resender must learn when a live event
-                // follows it, so forget which destinations have been reported.
+                // The destination may now have this old event as the key's last one. The resender
+                // must learn when a live event follows it, so forget which
+                // destinations have been reported.
                 if let Some(reported) = self.reported.get_mut(&key) {
                     reported.clear();
                 }
@@ -91,8 +99,8 @@ impl ResendReporter {
         }
     }
 
-    /// Reports a live ack in two cases: the key is incomplete at this destination, or the key is watched and this
-    /// destination has not been reported since the key's last outcome.
+    /// Reports a live ack in two cases: the key is incomplete at this destination, or the key is
+    /// watched and this destination has not been reported since the key's last outcome.
     pub fn on_live_ack(&mut self, key: u64, destination: &Destination) {
         let mut is_awaited = false;
         if let Some(awaited) = self.incomplete.get_mut(&key) {
@@ -116,7 +124,8 @@ impl ResendReporter {
 
     pub fn report(&self, report: ResendReport) {
         if let Some(reports) = &self.reports {
-            // The channel may be closed, because an ending session stops the resender before its last events are acknowledged.
+            // The channel may be closed, because an ending session stops the resender before its
+            // last events are acknowledged.
             reports.try_send(report).ok();
         }
     }

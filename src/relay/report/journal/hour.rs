@@ -1,7 +1,8 @@
 //! Keeps the last hour's statistics for the web UI's charts, in a bounded number of points.
 //!
-//! At first there is one point per second. Whenever there are too many, adjacent points are merged in pairs. A relay
-//! that has just started therefore has a chart immediately, and an older one shows its whole hour.
+//! At first there is one point per second. Whenever there are too many, adjacent points are merged
+//! in pairs. A relay that has just started therefore has a chart immediately, and an older one
+//! shows its whole hour.
 
 use std::collections::VecDeque;
 
@@ -34,7 +35,8 @@ pub struct HourPoint {
 }
 
 impl HourPoint {
-    /// Merges two adjacent points. The result has the WAL sizes of the later one, and the higher of each percentile.
+    /// Merges two adjacent points. The result has the WAL sizes of the later one, and the higher of
+    /// each percentile.
     fn merge(self, later: Self) -> Self {
         Self {
             seconds: self.seconds + later.seconds,
@@ -54,7 +56,8 @@ fn max_known(one: Option<f64>, other: Option<f64>) -> Option<f64> {
 #[derive(Debug, Default)]
 pub(super) struct HourHistory {
     points: VecDeque<HourPoint>,
-    /// The current resolution: new points are merged into the last one until its interval is at least this long.
+    /// The current resolution: new points are merged into the last one until its interval is at
+    /// least this long.
     min_point_seconds: f64,
 }
 

@@ -1,4 +1,5 @@
-//! Keeps a sample of the latest events and their outcomes, which the journal provides to the web UI.
+//! Keeps a sample of the latest events and their outcomes, which the journal provides to the web
+//! UI.
 //!
 //! A sample accepts events only while it has [quota](super). That keeps sampling cheap at any rate.
 
@@ -83,14 +84,16 @@ impl SampledEvent {
     }
 }
 
-/// Returns at most `max_bytes` of `bytes` as text, or in hexadecimal if they are binary. An ellipsis shows a truncation.
+/// Returns at most `max_bytes` of `bytes` as text, or in hexadecimal if they are binary. An
+/// ellipsis shows a truncation.
 fn preview(bytes: &[u8], max_bytes: usize) -> String {
     let is_truncated = bytes.len() > max_bytes;
     let ellipsis = if is_truncated { "…" } else { "" };
     let start = bytes.get(..max_bytes).unwrap_or(bytes);
 
     let is_binary = std::str::from_utf8(start).is_err_and(|error| {
-        // `error_len` is `None` if the bytes end within a character, which truncating valid text can cause.
+        // `error_len` is `None` if the bytes end within a character, which truncating valid text
+        // can cause.
         let has_split_character = is_truncated && error.error_len().is_none();
         !has_split_character
     });
@@ -126,7 +129,8 @@ impl EventSample {
         self.quota.fetch_max(events, Ordering::Relaxed);
     }
 
-    /// Appends an event, and evicts the oldest one if the list is full. The caller must have taken quota for it.
+    /// Appends an event, and evicts the oldest one if the list is full. The caller must have taken
+    /// quota for it.
     pub(super) fn put(&self, event: SampledEvent) {
         push_bounded(&self.events, event, MAX_SAMPLED_EVENTS);
     }

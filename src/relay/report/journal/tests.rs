@@ -10,7 +10,8 @@ use crate::outbox::{Column, RoleSource, Shape, Tuple, Value};
 
 const TEXT_OID: u32 = 25;
 
-/// Returns an event with this ID and the payload `secret`. Sampling needs none of the shape's optional details.
+/// Returns an event with this ID and the payload `secret`. Sampling needs none of the shape's
+/// optional details.
 fn event(id: &str) -> OutboxEvent {
     let column = |name: &str| Column { name: name.to_owned(), type_oid: TEXT_OID };
     let shape = Shape {
@@ -34,7 +35,8 @@ fn event(id: &str) -> OutboxEvent {
     OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) }
 }
 
-/// Offers an event for the destination `orders`, without an explanation of its outcome. It is kept only if there is quota.
+/// Offers an event for the destination `orders`, without an explanation of its outcome. It is kept
+/// only if there is quota.
 fn offer_event(journal: &Journal, id: &str, outcome: SampledOutcome) {
     journal.sample_event(&event(id), "orders", outcome, /* why */ "");
 }
@@ -58,7 +60,8 @@ fn event_sampling_needs_quota_and_is_bounded() {
     let last = journal.last_number();
     assert!(journal.events_after(last).is_empty());
 
-    // The acknowledged events have used up their quota, but a rejected event is still sampled, because undelivered events have their own.
+    // The acknowledged events have used up their quota, but a rejected event is still sampled,
+    // because undelivered events have their own.
     offer_event(&journal, "b", SampledOutcome::Refused);
     let [event] = &journal.events_after(last)[..] else { panic!("one event") };
     // Payloads are left out by default.
@@ -86,12 +89,13 @@ fn the_activity_log_truncates_texts_and_evicts_the_oldest_entries() {
     let entries = journal.activity_after(0);
     assert_eq!(entries.len(), MAX_ACTIVITY_ENTRIES);
     assert!(entries.last().unwrap().text.starts_with("999ü"));
-    // A text is truncated to 500 characters, and `ü` takes two bytes. That makes about 1,000 bytes, and the rest is a margin.
+    // A text is truncated to 500 characters, and `ü` takes two bytes. That makes about 1,000 bytes,
+    // and the rest is a margin.
     assert!(entries.iter().all(|it| it.text.len() < 1100));
 }
 
-/// `HourHistory` keeps the last hour for the UI's charts. A point has the number of events that were delivered in its
-/// interval, and the 99th percentile of their latency in seconds.
+/// `HourHistory` keeps the last hour for the UI's charts. A point has the number of events that
+/// were delivered in its interval, and the 99th percentile of their latency in seconds.
 #[test]
 fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     let point_at = |second: i64, delivered, p99| HourPoint {
@@ -107,8 +111,8 @@ fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     }
     assert_eq!(hour.points().count(), 200, "a point a second at first");
 
-    // Add one latency spike of 9 s, and then almost an hour of ordinary points. Whenever the history exceeds 240 points, it merges them
-    // in pairs, which leaves about 120.
+    // Add one latency spike of 9 s, and then almost an hour of ordinary points. Whenever the
+    // history exceeds 240 points, it merges them in pairs, which leaves about 120.
     hour.push(point_at(200, 1, 9.0));
     for second in 201..3700 {
         hour.push(point_at(second, 1, 0.1));

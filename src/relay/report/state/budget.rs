@@ -1,7 +1,8 @@
 //! Describes the effect of the setting `wal_budget`, as part of the relay's status.
 //!
-//! Events that wait in memory for an unavailable destination keep the slot from advancing. Once the slot's lag exceeds
-//! the budget, the relay is under *pressure*, and parks them so that PostgreSQL can free the WAL.
+//! Events that wait in memory for an unavailable destination keep the slot from advancing. Once the
+//! slot's lag exceeds the budget, the relay is under *pressure*, and parks them so that PostgreSQL
+//! can free the WAL.
 
 use std::fmt;
 
@@ -14,13 +15,15 @@ use crate::primitives::unit::{show_bytes, show_seconds};
 pub struct BudgetStatus {
     /// The budget, in bytes of lag.
     pub bytes: u64,
-    /// The length of an outage after which events are parked whatever the lag, if the server limits the age of a slot.
+    /// The length of an outage after which events are parked whatever the lag, if the server
+    /// limits the age of a slot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_outage_seconds: Option<u64>,
     pub state: BudgetState,
-    /// An estimate of how many more bytes of WAL the database can write before parking its events fills the parking table.
-    /// It assumes that events keep their current fraction of the WAL: at 10%, room for 1 GB of events lasts for 10 GB of WAL.
-    /// It is `None` unless parking can let the slot advance.
+    /// An estimate of how many more bytes of WAL the database can write before parking its events
+    /// fills the parking table. It assumes that events keep their current fraction of the WAL:
+    /// at 10%, room for 1 GB of events lasts for 10 GB of WAL. It is `None` unless parking can
+    /// let the slot advance.
     #[serde(skip)]
     pub parking_headroom: Option<u64>,
 }
@@ -32,15 +35,16 @@ pub enum BudgetState {
     Waiting,
     /// The budget is exceeded, and waiting events are being parked.
     Parking,
-    /// The budget is exceeded, but parking has reached its cap. Parking adds to the WAL itself, so it may write only a tenth
-    /// of all WAL written.
+    /// The budget is exceeded, but parking has reached its cap. Parking adds to the WAL itself, so
+    /// it may write only a tenth of all WAL written.
     Capped,
     /// The budget is exceeded, but the parking table is full, unwritable or missing.
     StoreUnavailable,
-    /// The budget is exceeded, but parking cannot help. A rejected event holds back the confirmed position, because its
-    /// route's setting `refused: halt` forbids parking it.
+    /// The budget is exceeded, but parking cannot help. A rejected event holds back the confirmed
+    /// position, because its route's setting `refused: halt` forbids parking it.
     Halted,
-    /// No event waits for an unavailable destination. An unknown state from a newer release is also read as this.
+    /// No event waits for an unavailable destination. An unknown state from a newer release is also
+    /// read as this.
     #[default]
     #[serde(other)]
     Idle,

@@ -54,7 +54,8 @@ impl ReportedFailure {
         Self { origin: ReportedOrigin::Other, error: error.into(), fix }
     }
 
-    /// Converts `failure`. Its origin is [`ReportedOrigin::Other`], unless it follows from a column hold.
+    /// Converts `failure`. Its origin is [`ReportedOrigin::Other`], unless it follows from a column
+    /// hold.
     pub fn of(failure: &Failure) -> Self {
         let reported = Self::new(failure.to_string(), failure.known_fix().map(str::to_owned));
         reported.with_held_column(failure.held_column())

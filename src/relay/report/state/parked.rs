@@ -1,5 +1,5 @@
-//! Describes the held and parked events in the relay's status, and words the messages about them for `status` and the
-//! alerts. Here, *the table* is `pgoutbox.parked`.
+//! Describes the held and parked events in the relay's status, and words the messages about them
+//! for `status` and the alerts. Here, *the table* is `pgoutbox.parked`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,18 +23,20 @@ pub struct ParkedStatus {
     pub bytes: u64,
     /// The number of ordering keys with events in the table. An event without a key counts as one.
     pub keys: u64,
-    /// The number of events that are held in memory, because they or an earlier event of their key were rejected.
+    /// The number of events that are held in memory, because they or an earlier event of their key
+    /// were rejected.
     pub waiting: u64,
-    /// The most events that the table may hold. This and `max_bytes` are 0 if the limits are not known yet, or if the relay
-    /// cannot park events, as with a temporary slot.
+    /// The most events that the table may hold. This and `max_bytes` are 0 if the limits are not
+    /// known yet, or if the relay cannot park events, as with a temporary slot.
     pub max_events: u64,
     pub max_bytes: u64,
     /// Why nothing can be written to the table now.
     pub failure: Option<String>,
     /// Why parked events cannot be read or removed now, so that none of them is delivered.
     pub retry_failure: Option<String>,
-    /// The estimated time until the obstacles that are [catching up](ObstacleStatus::catching_up) have no events left.
-    /// It is `None` unless the number of their events has been falling for several seconds.
+    /// The estimated time until the obstacles that are [catching up](ObstacleStatus::catching_up)
+    /// have no events left. It is `None` unless the number of their events has been falling
+    /// for several seconds.
     pub catch_up_seconds_left: Option<u64>,
     /// The obstacles, oldest first. The length of the list is limited.
     pub obstacles: Vec<ObstacleStatus>,
@@ -42,7 +44,8 @@ pub struct ParkedStatus {
     pub more_obstacles: u64,
 }
 
-/// An *obstacle*: a destination for which events wait, together with one reason, such as a rejection or a pause.
+/// An *obstacle*: a destination for which events wait, together with one reason, such as a
+/// rejection or a pause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ObstacleStatus {
@@ -59,15 +62,18 @@ pub struct ObstacleStatus {
     pub since: Timestamp,
     /// The id of the oldest event.
     pub event: String,
-    /// The number of affected events in memory and in the table, including those that only wait behind a rejected one.
+    /// The number of affected events in memory and in the table, including those that only wait
+    /// behind a rejected one.
     pub events: u64,
     /// How many of those events are in the table.
     pub parked: u64,
     /// The number of affected ordering keys.
     pub keys: u64,
-    /// Whether the events hold back the confirmed position, because their route's setting `refused: halt` forbids parking them.
+    /// Whether the events hold back the confirmed position, because their route's setting
+    /// `refused: halt` forbids parking them.
     pub halts: bool,
-    /// Whether the destination accepts events again, and the backlog is being delivered. `reason` then describes the past.
+    /// Whether the destination accepts events again, and the backlog is being delivered. `reason`
+    /// then describes the past.
     pub catching_up: bool,
     /// Whether the event itself is the problem, so that skipping it would help.
     pub can_skip: bool,
@@ -79,32 +85,36 @@ pub struct ObstacleStatus {
 }
 
 impl ParkedStatus {
-    /// Returns `self` if its figures about the table are meaningful. They are not before the limits are known, or if the
-    /// relay cannot park events.
+    /// Returns `self` if its figures about the table are meaningful. They are not before the limits
+    /// are known, or if the relay cannot park events.
     pub fn table(&self) -> Option<&Self> {
         (self.max_events > 0).then_some(self)
     }
 
-    /// Returns the obstacle to name in a summary. It finds the error code that affects the most events over all obstacles,
-    /// and then the obstacle with the most events among those with that code.
+    /// Returns the obstacle to name in a summary. It finds the error code that affects the most
+    /// events over all obstacles, and then the obstacle with the most events among those with
+    /// that code.
     pub fn main_obstacle(&self) -> Option<&ObstacleStatus> {
         let mut events_by_code = BTreeMap::<&str, u64>::new();
         for obstacle in &self.obstacles {
             *events_by_code.entry(&obstacle.code).or_default() += obstacle.events;
         }
-        // Of equal obstacles, `min_by_key` with `Reverse` chooses the first, which is the oldest. `max_by_key` would choose the last.
+        // Of equal obstacles, `min_by_key` with `Reverse` chooses the first, which is the oldest.
+        // `max_by_key` would choose the last.
         self.obstacles.iter().min_by_key(|obstacle| {
             let events_with_code = events_by_code.get(&*obstacle.code);
             Reverse((events_with_code, obstacle.events))
         })
     }
 
-    /// Returns the main cause and the total, as in ``topic `a` does not exist: 27 events are parked``, or `None` if
-    /// there is no obstacle. `is_lower_bound` says that further events may be unread.
+    /// Returns the main cause and the total, as in ``topic `a` does not exist: 27 events are
+    /// parked``, or `None` if there is no obstacle. `is_lower_bound` says that further events
+    /// may be unread.
     pub fn summary(&self, is_lower_bound: bool) -> Option<String> {
         let main = self.main_obstacle()?;
-        // The events can be counted in two ways, and either can be too low, so the higher count is used. The list of obstacles
-        // may be truncated, and `events + waiting` omits held events while they are being retried.
+        // The events can be counted in two ways, and either can be too low, so the higher count is
+        // used. The list of obstacles may be truncated, and `events + waiting` omits held
+        // events while they are being retried.
         let listed_events: u64 = self.obstacles.iter().map(|it| it.events).sum();
         let total = listed_events.max(self.events + self.waiting);
 
@@ -121,12 +131,14 @@ impl ParkedStatus {
         Some(format!("{}: {at_least}{events} {are} {state}{others}", main.reason))
     }
 
-    /// Returns the number of events that count towards `max_events`: those still to be sent, and the settled ones.
+    /// Returns the number of events that count towards `max_events`: those still to be sent, and
+    /// the settled ones.
     pub fn stored(&self) -> u64 {
         self.events + self.settled
     }
 
-    /// Returns how full the table is, from 0 to 1, by events or by bytes, whichever is higher. It is `None` without limits.
+    /// Returns how full the table is, from 0 to 1, by events or by bytes, whichever is higher. It
+    /// is `None` without limits.
     pub fn fill_ratio(&self) -> Option<f64> {
         let ratio = |part: u64, limit: u64| (limit > 0).then(|| part as f64 / limit as f64);
         let of_events = ratio(self.stored(), self.max_events)?;
@@ -177,8 +189,9 @@ impl ObstacleStatus {
         format!("{text} {have} {state} since {}{first}", since.format_to_minute(now))
     }
 
-    /// Returns what an operator should do. That is normally the obstacle's fix, after which the relay continues automatically.
-    /// A fix is missing only if the event itself is invalid, and the advice is then to inspect and skip the oldest event.
+    /// Returns what an operator should do. That is normally the obstacle's fix, after which the
+    /// relay continues automatically. A fix is missing only if the event itself is invalid, and
+    /// the advice is then to inspect and skip the oldest event.
     pub fn remediation(&self) -> String {
         let Some(fix) = &self.fix else { return show_or_skip_fix(&self.event) };
         if self.can_skip && !self.event.is_empty() {
@@ -208,7 +221,8 @@ mod tests {
             events,
             ..ObstacleStatus::default()
         };
-        // `b` has 7 events, and the other codes have 8 together. Five more events belong to no listed obstacle.
+        // `b` has 7 events, and the other codes have 8 together. Five more events belong to no
+        // listed obstacle.
         let obstacles = [("a", 1), ("b", 3), ("c", 5), ("b", 4), ("d", 2)].map(obstacle).into();
         let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
         assert_eq!(
@@ -220,7 +234,8 @@ mod tests {
 
     const MINUTE_MICROS: i64 = 60_000_000;
 
-    /// Returns an obstacle that began at 00:00 UTC, with `events` in total, of which `parked` are in the table.
+    /// Returns an obstacle that began at 00:00 UTC, with `events` in total, of which `parked` are
+    /// in the table.
     fn obstacle(events: u64, parked: u64, keys: u64) -> ObstacleStatus {
         let reason = "writing to topic `refund` is not allowed".to_owned();
         ObstacleStatus { events, parked, keys, reason, ..ObstacleStatus::default() }

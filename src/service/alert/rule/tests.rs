@@ -1,4 +1,5 @@
-//! Tests how an alerting rule moves between inactive, pending and firing, and what its alerts contain.
+//! Tests how an alerting rule moves between inactive, pending and firing, and what its alerts
+//! contain.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -31,8 +32,8 @@ pub(in crate::service::alert) fn firing_alert(name: &str) -> Alert {
     }
 }
 
-/// Returns a rule that fires once the lag has been above 10 s for 2 s, and is resolved once the lag has been at most
-/// 5 s for 2 s.
+/// Returns a rule that fires once the lag has been above 10 s for 2 s, and is resolved once the lag
+/// has been at most 5 s for 2 s.
 fn lag_rule() -> AlertRule {
     AlertRule {
         name: "Lag".to_owned(),
@@ -68,10 +69,11 @@ impl Fixture {
         Moment { instant, time: Timestamp::from_micros(micros) }
     }
 
-    /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown. Returns the alert if
-    /// it has just fired or been resolved.
+    /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown.
+    /// Returns the alert if it has just fired or been resolved.
     fn evaluate_lag(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
-        // `looked_at` is when the slot was sampled. Any time will do, but without one the report's values count as unknown.
+        // `looked_at` is when the slot was sampled. Any time will do, but without one the report's
+        // values count as unknown.
         let looked_at = Some(Timestamp::from_micros(1));
         self.evaluate_slot(
             second,
@@ -82,7 +84,8 @@ impl Fixture {
         )
     }
 
-    /// Evaluates the rule with this report on the slot, for a relay that is halted because it has no broker.
+    /// Evaluates the rule with this report on the slot, for a relay that is halted because it has
+    /// no broker.
     fn evaluate_slot(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
         let fix = Some("start the broker".to_owned());
         let state = State::Halted { reason: "no broker".to_owned(), fix };
@@ -91,8 +94,8 @@ impl Fixture {
         self.rule.evaluate(&readings, self.moment(second))
     }
 
-    /// Evaluates the rule with one lag value per second. Returns for each the transition, `fired` or `resolved`, or
-    /// else the rule's state.
+    /// Evaluates the rule with one lag value per second. Returns for each the transition, `fired`
+    /// or `resolved`, or else the rule's state.
     fn states_for_lags(&mut self, values: &[f64]) -> Vec<Cow<'static, str>> {
         let step =
             |(second, value): (usize, &f64)| match self.evaluate_lag(second as f64, Some(*value)) {
@@ -110,7 +113,8 @@ impl Fixture {
 
 #[test]
 fn a_rule_fires_and_is_resolved_only_after_its_delays() {
-    // The lag exceeds 10 from second 1, so the rule fires at second 3. It is back at 5 from second 5, so the alert ends at second 7.
+    // The lag exceeds 10 from second 1, so the rule fires at second 3. It is back at 5 from second
+    // 5, so the alert ends at second 7.
     let seen = Fixture::new(lag_rule())
         .states_for_lags(&[9.0, 11.0, 12.0, 13.0, 14.0, 5.0, 5.0, 4.0, 4.0]);
     let expected = [
@@ -197,7 +201,8 @@ fn an_unknown_metric_resets_a_pending_rule_and_keeps_an_alert_firing() {
     fixture.evaluate_lag(3.0, Some(11.0));
     assert!(fixture.evaluate_lag(5.0, Some(11.0)).is_some());
     fixture.evaluate_lag(6.0, Some(1.0));
-    // The unknown sample restarts `clear_after`, so the alert is resolved at second 10 instead of 8.
+    // The unknown sample restarts `clear_after`, so the alert is resolved at second 10 instead
+    // of 8.
     assert_eq!(fixture.evaluate_lag(7.0, None), None);
     assert_eq!(fixture.evaluate_lag(8.0, Some(1.0)), None);
     assert!(fixture.evaluate_lag(10.0, Some(1.0)).is_some());
@@ -234,7 +239,8 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
     let mut after = Fixture::new(AlertRule { fire_after: Duration::from_secs(100), ..lag_rule() });
     let now = after.start;
     let mut alerts = [firing.clone(), firing_alert("Gone")];
-    // The new rule takes over the alert with its labels. No rule matches the alert `Gone`, so that is resolved.
+    // The new rule takes over the alert with its labels. No rule matches the alert `Gone`, so that
+    // is resolved.
     inherit_firing_alerts(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
     assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..firing_alert("Gone") }]);
     // The inherited alert does not fire a second time, and keeps its start time.
@@ -306,7 +312,8 @@ fn replicas_have_their_own_instance_label_unless_one_is_configured() {
 
 #[test]
 fn the_generator_url_never_has_a_wildcard_address() {
-    // The generator URL is Alertmanager's link back to the alert's sender. The pod's IP, or else the host name, replaces 0.0.0.0 in it.
+    // The generator URL is Alertmanager's link back to the alert's sender. The pod's IP, or else
+    // the host name, replaces 0.0.0.0 in it.
     let mut config = Config { http_listen: "0.0.0.0:80".parse().ok(), ..config() };
     assert_eq!(generator_url(&config).unwrap(), format!("http://{}:80/alerts", host::name()));
     config.pod_ip = "fd00::7".parse().ok();

@@ -1,6 +1,8 @@
-//! Defines the alert metrics of the relay itself: its window, parked events, sinks, shards, pauses and reloads.
+//! Defines the alert metrics of the relay itself: its window, parked events, sinks, shards, pauses
+//! and reloads.
 //!
-//! The [parent module](super) explains the fields and helpers of a definition. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
+//! The [parent module](super) explains the fields and helpers of a definition. `parked.table()` is
+//! `None` while the totals of `pgoutbox.parked` are unknown.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -15,8 +17,9 @@ use crate::service::status::{
     Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds,
 };
 
-/// How long an instance must be a standby before it assumes that another instance has taken over. A shorter time proves nothing:
-/// after a lost connection, the instance's own previous walsender can hold the slot for another 15 s.
+/// How long an instance must be a standby before it assumes that another instance has taken over. A
+/// shorter time proves nothing: after a lost connection, the instance's own previous walsender can
+/// hold the slot for another 15 s.
 const HANDOVER_SECONDS: f64 = 30.0;
 
 pub(super) const WINDOW_EVENTS: MetricDefinition = MetricDefinition {
@@ -94,7 +97,8 @@ pub(super) const DEAD_EVENTS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::DeadEvents], "consumers do not get these events"),
 };
 
-/// Counts the events that are held in memory, because they or an earlier event of their key were rejected.
+/// Counts the events that are held in memory, because they or an earlier event of their key were
+/// rejected.
 pub(super) const WAITING_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.waiting as f64),
     value_for_rules: |readings, _| Some(parked_without_pauses(&readings.relay).waiting as f64),
@@ -143,7 +147,8 @@ pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
-/// Adds up `readings.failures`, which counts the last minute's failed deliveries for each sink and reason.
+/// Adds up `readings.failures`, which counts the last minute's failed deliveries for each sink and
+/// reason.
 pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
     value: |readings| {
         // This uses `fold`, because `sum` returns -0 for an empty iterator of floats.
@@ -268,8 +273,8 @@ pub(super) const RELOAD_REFUSED: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::ReloadRefused], "the relay keeps its previous configuration"),
 };
 
-/// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay knows the parked
-/// events, and an unknown value would keep their alerts firing on the standby.
+/// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay
+/// knows the parked events, and an unknown value would keep their alerts firing on the standby.
 fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let is_standby = matches!(readings.relay.state, State::Standby { .. });
     let seconds_in_state = readings.time.seconds_since(readings.relay.state_since);

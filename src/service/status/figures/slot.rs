@@ -3,8 +3,9 @@
 //! The [parent module](super) explains the fields and helpers of a definition.
 //!
 //! A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
-//! `managed` service that hosts the server, such as Amazon RDS. The remedy `limit_wal` advises setting `max_slot_wal_keep_size`,
-//! and `retain_more_wal` advises raising it. `stream_name` names the slot for a message.
+//! `managed` service that hosts the server, such as Amazon RDS. The remedy `limit_wal` advises
+//! setting `max_slot_wal_keep_size`, and `retain_more_wal` advises raising it. `stream_name` names
+//! the slot for a message.
 
 use super::relation::{LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -84,8 +85,9 @@ pub(super) const SLOT_UNLIMITED_WAL_BYTES: MetricDefinition = MetricDefinition {
     relation: Relation::WAL_GROWTH,
 };
 
-/// Measures how much more WAL can be written before the slot may be lost. Its rules fire on low values, so they get infinity, which
-/// resolves the alert, if there is no limit or no slot left to lose.
+/// Measures how much more WAL can be written before the slot may be lost. Its rules fire on low
+/// values, so they get infinity, which resolves the alert, if there is no limit or no slot left to
+/// lose.
 pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sampled_slot()?.safe_wal_size? as f64),
     value_for_rules: |readings, value| {
@@ -104,8 +106,8 @@ pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     relation: Relation::SLOT_LOSS,
 };
 
-/// Forecasts when `safe_wal_size` reaches zero or the idle timeout expires. If the slot is already missing or lost,
-/// infinity resolves the alert.
+/// Forecasts when `safe_wal_size` reaches zero or the idle timeout expires. If the slot is already
+/// missing or lost, infinity resolves the alert.
 pub(super) const SLOT_SECONDS_TO_EXHAUSTION: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.seconds_to_exhaustion,
     value_for_rules: |readings, value| {
@@ -162,7 +164,8 @@ pub(super) const SLOT_WAL_STATUS: MetricDefinition = MetricDefinition {
         // The metric is the index of the status, from `reserved` to `lost`.
         WAL_STATUSES.iter().position(|name| *name == status).map(|index| index as f64)
     },
-    // A lost slot keeps its value here, because `lost` is a status that must raise this alert. Only a missing slot counts as 0.
+    // A lost slot keeps its value here, because `lost` is a status that must raise this alert. Only
+    // a missing slot counts as 0.
     value_for_rules: |readings, value| match readings.sampled_slot() {
         Some(_) => value,
         None => zero_without_slot(readings, value),
@@ -205,7 +208,8 @@ pub(super) const WALSENDER_SYNCHRONOUS: MetricDefinition = MetricDefinition {
     value: |readings| one_if(readings.sample()?.counts_as_synchronous()?),
     value_for_rules: |readings, value| match readings.sample()?.walsender {
         Some(_) => value,
-        // Without a walsender, an unknown value counts as not synchronous, so that the alert can resolve.
+        // Without a walsender, an unknown value counts as not synchronous, so that the alert can
+        // resolve.
         None => Some(value.unwrap_or(0.0)),
     },
     symptom: |readings, _| {
@@ -238,7 +242,8 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
     value_for_rules: measured_value,
     symptom: |readings, _| {
         let slot = readings.relay.stream_name();
-        // The list has a cause and a fix for each standby server without a valid copy of the slot. The first becomes the headline.
+        // The list has a cause and a fix for each standby server without a valid copy of the slot.
+        // The first becomes the headline.
         let standby = Explanation::from_advice_list(readings.monitor.unsynchronized_standbys())?;
         let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
         Some(Explanation::new(headline).with_details(standby.details).with_fix(standby.fix))
@@ -246,7 +251,8 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
     relation: Relation::new(&[], "delivery stops after a failover"),
 };
 
-/// Counts the other hosts in the database URL that are also primaries of this cluster, as after a split brain.
+/// Counts the other hosts in the database URL that are also primaries of this cluster, as after a
+/// split brain.
 pub(super) const OTHER_PRIMARIES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.other_primaries().len() as f64),
     value_for_rules: measured_value,
@@ -258,7 +264,8 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
     value: |readings| one_if(readings.sample().is_some()),
     value_for_rules: |readings, value| {
         let lag = &readings.monitor.lag;
-        // Until the monitor's first sample has either succeeded (`looked_at`) or failed, it is unknown whether the monitor works.
+        // Until the monitor's first sample has either succeeded (`looked_at`) or failed, it is
+        // unknown whether the monitor works.
         let is_starting = lag.looked_at.is_none() && lag.failure.is_none();
         if is_starting { None } else { value }
     },
@@ -278,12 +285,14 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::SourceUnreachable], "lag and gaps are unknown"),
 };
 
-/// Substitutes 0 if the slot is missing or lost. An unknown value would keep an alert firing for a slot that retains nothing.
+/// Substitutes 0 if the slot is missing or lost. An unknown value would keep an alert firing for a
+/// slot that retains nothing.
 fn zero_without_slot(readings: &Readings, value: Option<f64>) -> Option<f64> {
     if is_slot_missing_or_lost(readings) { Some(0.0) } else { value }
 }
 
-/// Substitutes infinity if the sample has no forecast, which means that no limit is being approached.
+/// Substitutes infinity if the sample has no forecast, which means that no limit is being
+/// approached.
 fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let has_sample = readings.sample().is_some();
     has_sample.then_some(value.unwrap_or(f64::INFINITY))
@@ -291,12 +300,13 @@ fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
 
 fn is_slot_missing_or_lost(readings: &Readings) -> bool {
     let Some(sample) = readings.sample() else { return false };
-    // `relay.slot` says that the relay uses a slot, and `sample.slot` is what the monitor has found on the server.
+    // `relay.slot` says that the relay uses a slot, and `sample.slot` is what the monitor has found
+    // on the server.
     readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotStatistics::is_lost)
 }
 
-/// Whether the slot is active, or a backfill leaves it inactive by design. Returns `None` without a sample, or if the relay
-/// uses no slot.
+/// Whether the slot is active, or a backfill leaves it inactive by design. Returns `None` without a
+/// sample, or if the relay uses no slot.
 fn is_active_or_backfilling(readings: &Readings) -> Option<bool> {
     let sample = readings.sample()?;
     let is_active = sample.slot.as_ref().is_some_and(|slot| slot.active);
@@ -308,8 +318,9 @@ fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
     sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
 }
 
-/// Builds the text of an alert about what the slot retains. The details give the state of the WAL budget, unless it is `Idle`
-/// because there is no outage. They also say what the monitor's forecasts could not take into account, such as the archiver.
+/// Builds the text of an alert about what the slot retains. The details give the state of the WAL
+/// budget, unless it is `Idle` because there is no outage. They also say what the monitor's
+/// forecasts could not take into account, such as the archiver.
 fn explain_retained_wal(
     readings: &Readings,
     headline: String,

@@ -20,8 +20,9 @@ pub(super) const UNSENT_EVENTS: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
-/// Measures how far a Cassandra relay's group is behind. Such a relay reads a row only after a configured delay, which is not counted.
-/// A PostgreSQL relay has no group, and no value for this metric.
+/// Measures how far a Cassandra relay's group is behind. Such a relay reads a row only after a
+/// configured delay, which is not counted. A PostgreSQL relay has no group, and no value for this
+/// metric.
 pub(super) const LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let is_cassandra = readings.relay.group.is_some();
@@ -87,7 +88,8 @@ pub(super) const MANUAL_TABLE_GAPS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::Gap], EVENTS_DELAYED),
 };
 
-/// Counts the ordering keys for which a resend may have delivered old events but not the newest one.
+/// Counts the ordering keys for which a resend may have delivered old events but not the newest
+/// one.
 pub(super) const INCOMPLETE_KEYS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let incomplete_keys = &readings.sample()?.incomplete_keys.0;
@@ -119,7 +121,8 @@ pub(super) const AUDIT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[], "delivery is unaffected, but receipts accumulate"),
 };
 
-/// Measures how long the oldest scheduled event has been due without being moved from its schedule table to the outbox.
+/// Measures how long the oldest scheduled event has been due without being moved from its schedule
+/// table to the outbox.
 pub(super) const SCHEDULE_OVERDUE_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).overdue_seconds),
     value_for_rules: zero_if_absent,
@@ -138,8 +141,8 @@ pub(super) const SCHEDULE_ERRORS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::ScheduleFailed], EVENTS_DELAYED),
 };
 
-/// Substitutes 0 if the sample lacks the value, because the relay has no receipts or no schedule tables. With an unknown value,
-/// an alert would keep firing after that feature is turned off.
+/// Substitutes 0 if the sample lacks the value, because the relay has no receipts or no schedule
+/// tables. With an unknown value, an alert would keep firing after that feature is turned off.
 fn zero_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let has_sample = readings.sample().is_some();
     has_sample.then_some(value.unwrap_or(0.0))

@@ -4,9 +4,10 @@
 //! `AlertMetric`.
 //! A `History` remembers earlier readings, from which it derives durations and rates.
 //!
-//! `rule_value` is the value that alert rules compare with their threshold, or `None` if it is unknown. A metric that answers
-//! a question, such as `RelayActive`, is 1 or 0. In a report, `looked_at` is the time of the last successful sample.
-//! `Readings::is_active` says whether this instance holds the slot.
+//! `rule_value` is the value that alert rules compare with their threshold, or `None` if it is
+//! unknown. A metric that answers a question, such as `RelayActive`, is 1 or 0. In a report,
+//! `looked_at` is the time of the last successful sample. `Readings::is_active` says whether this
+//! instance holds the slot.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -292,7 +293,8 @@ fn the_halt_alert_names_the_event_and_the_fix() {
     assert_eq!(explanation.fix.as_deref(), Some("pgoutbox parked skip --id 0"));
 }
 
-/// Returns an obstacle with 43 parked events of two keys, which the topic `refund` has rejected since 2026-01-02 03:04 UTC.
+/// Returns an obstacle with 43 parked events of two keys, which the topic `refund` has rejected
+/// since 2026-01-02 03:04 UTC.
 fn refund_obstacle() -> ObstacleStatus {
     ObstacleStatus {
         sink: "events".to_owned(),
@@ -308,8 +310,8 @@ fn refund_obstacle() -> ObstacleStatus {
     }
 }
 
-/// Returns the status of a parking table that holds `events` of at most 200 events, in 12 KiB of at most 1 GiB.
-/// Its only obstacle is [`refund_obstacle`].
+/// Returns the status of a parking table that holds `events` of at most 200 events, in 12 KiB of at
+/// most 1 GiB. Its only obstacle is [`refund_obstacle`].
 fn parked(events: u64) -> ParkedStatus {
     ParkedStatus {
         events,
@@ -447,14 +449,16 @@ fn a_slot_that_a_foreign_client_holds_has_no_active_relay() {
     assert!(value.abs() < f64::EPSILON);
     assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
 
-    // `RelayActive` asks whether any instance is relaying. A standby knows that another instance holds the slot, so it reports 1.
+    // `RelayActive` asks whether any instance is relaying. A standby knows that another instance
+    // holds the slot, so it reports 1.
     let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
     let standby = RelayStatus { state: standby, ..streaming_relay() };
     let standby = Readings { is_active: false, ..readings_of(standby, monitor_report()) };
     assert_value(&standby, M::RelayActive, 1.0);
 }
 
-/// Returns a report in which a 12-minute-old transaction of pid 4711 makes the slot retain 3 GiB of WAL.
+/// Returns a report in which a 12-minute-old transaction of pid 4711 makes the slot retain 3 GiB of
+/// WAL.
 fn report_with_open_transaction() -> SlotReport {
     let holder = HoldingTransaction {
         pid: Some(4711),
@@ -509,7 +513,8 @@ fn an_open_transaction_is_not_blamed_for_a_broker_outage() {
         assert!(!explanation.fix.unwrap().contains("4711"), "{metric:?}");
     }
 
-    // The transaction does retain WAL, but it is only a detail, because the outage is the more likely cause.
+    // The transaction does retain WAL, but it is only a detail, because the outage is the more
+    // likely cause.
     let (_, explanation) = value_and_explanation(&readings, M::SlotRetainedWalBytes);
     assert!(explanation.details[0].contains("4711") && !explanation.fix.unwrap().contains("4711"));
 }
@@ -535,8 +540,9 @@ fn a_failing_monitor_makes_its_metrics_unknown() {
 
 #[test]
 fn rules_have_a_value_where_a_gauge_has_nothing_to_measure() {
-    // This report has no slot, receipts or schedule table, so the gauges, which `MetricDefinition::value` computes, have no value.
-    // Alert rules get a healthy value instead: 0, or infinity for a metric that measures the remaining space or time.
+    // This report has no slot, receipts or schedule table, so the gauges, which
+    // `MetricDefinition::value` computes, have no value. Alert rules get a healthy value
+    // instead: 0, or infinity for a metric that measures the remaining space or time.
     let readings = readings_of(streaming_relay(), SlotReport { slot: None, ..monitor_report() });
     for (metric, expected) in [
         (M::SlotConfirmedLagBytes, 0.0),
@@ -660,8 +666,9 @@ fn every_metric_has_a_specific_explanation() {
     let mut readings = Readings { is_active: false, ..readings_of(relay, slot) };
     readings.reload.refused_since = Some(readings.time);
 
-    // No headline may be the generic "`metric` is value". Two metrics have no fault to explain here: `MonitorUp`, because the other
-    // metrics need a working monitor, and `ScheduleErrors`, because this status has no schedule table.
+    // No headline may be the generic "`metric` is value". Two metrics have no fault to explain
+    // here: `MonitorUp`, because the other metrics need a working monitor, and
+    // `ScheduleErrors`, because this status has no schedule table.
     for metric in M::all().filter(|metric| ![M::MonitorUp, M::ScheduleErrors].contains(metric)) {
         let headline = readings.explain(metric).headline;
         assert!(!headline.starts_with(&format!("`{}` is ", metric.name())), "{headline}");

@@ -1,5 +1,5 @@
-//! Tests how gaps appear in the status lines, the web UI's headline and the gauges, and that a relay with a gap is not
-//! reported as "caught up".
+//! Tests how gaps appear in the status lines, the web UI's headline and the gauges, and that a
+//! relay with a gap is not reported as "caught up".
 
 use tokio::sync::watch;
 
@@ -13,7 +13,8 @@ use crate::service::status::{Headline, Status, StatusSnapshot, Tone, status_line
 
 const RECOVER: &str = "`pgoutbox recover`";
 
-/// Creates a gap. `rows` is `None` if its size is unknown, and `fix` is `None` if the relay repairs it automatically.
+/// Creates a gap. `rows` is `None` if its size is unknown, and `fix` is `None` if the relay repairs
+/// it automatically.
 fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
     let table = Some(table.to_owned());
     let fix = fix.map(str::to_owned);
@@ -47,8 +48,9 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
     let previous_status = None;
     let lines = status_lines(&streaming(gaps).diagnosed(), previous_status);
 
-    // Render the lines between the first one, which names the relay, and the one labeled `events`. They list five gaps: first those
-    // that need an operator, and then the largest. Rows are counted only up to 100,000, hence "at least".
+    // Render the lines between the first one, which names the relay, and the one labeled `events`.
+    // They list five gaps: first those that need an operator, and then the largest. Rows are
+    // counted only up to 100,000, hence "at least".
     let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
     let shown = Vec::from_iter(shown.map(|line| {
         line.render(/* use_color */ false, /* max_columns */ usize::MAX)
@@ -91,7 +93,8 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
 fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
     let mut wal = streaming(Vec::new());
     let mut polling = streaming(Vec::new());
-    // Both relays start out caught up. One has confirmed the end of the WAL, an arbitrary LSN, and the other has no unprocessed rows.
+    // Both relays start out caught up. One has confirmed the end of the WAL, an arbitrary LSN, and
+    // the other has no unprocessed rows.
     wal.monitor.wal_position = Lsn::new(8);
     wal.relay.confirmed = Lsn::new(8).into();
     polling.monitor.unsent_events = Some(0);
@@ -121,8 +124,8 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
 
 #[tokio::test]
 async fn gauges_count_gaps_and_omit_what_is_unknown() {
-    // This returns three gauges: the number of gaps, the number of gaps that need an operator, and the sum of their known row counts.
-    // A gauge that `/metrics` omits is `None`.
+    // This returns three gauges: the number of gaps, the number of gaps that need an operator, and
+    // the sum of their known row counts. A gauge that `/metrics` omits is `None`.
     let gap_gauges = |monitor: SlotReport| {
         let relay = watch::Sender::new(RelayStatus::default()).subscribe();
         let reports = watch::Sender::new(monitor).subscribe();

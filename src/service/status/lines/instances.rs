@@ -5,7 +5,8 @@ use crate::primitives::unit::counted;
 use crate::relay::report::state::{ParkedStatus, State};
 use crate::service::status::{StatusLine, StatusSnapshot};
 
-/// Returns no lines for a relay without other instances, or for the status of a release that lists no instances.
+/// Returns no lines for a relay without other instances, or for the status of a release that lists
+/// no instances.
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let Some(this) = status.this_instance() else { return Vec::new() };
     let has_others = status.instances.len() > 1;

@@ -1,4 +1,5 @@
-//! Builds the short view that `pgoutbox status` prints on a terminal: the state, what needs attention, and a few figures.
+//! Builds the short view that `pgoutbox status` prints on a terminal: the state, what needs
+//! attention, and a few figures.
 //!
 //! It omits a warning of the full view only if another line reports the same condition.
 
@@ -45,8 +46,9 @@ pub struct ShortView {
 }
 
 impl ShortView {
-    /// Adds the `summary` of a shard, and below it whatever no earlier shard has reported. `status` is `None` if the shard
-    /// does not answer. The problems of the whole set are left to the caller.
+    /// Adds the `summary` of a shard, and below it whatever no earlier shard has reported. `status`
+    /// is `None` if the shard does not answer. The problems of the whole set are left to the
+    /// caller.
     pub fn add_shard(&mut self, mut summary: StatusLine, status: Option<&StatusSnapshot>) {
         let Some(mut status) = status.cloned() else {
             self.lines.push(summary);
@@ -122,7 +124,8 @@ impl ShortView {
         })
     }
 
-    /// Adds any forecast, and the full view's warnings about the source, unless a warning of the monitor has explained them.
+    /// Adds any forecast, and the full view's warnings about the source, unless a warning of the
+    /// monitor has explained them.
     fn add_source_warnings(&mut self, status: &StatusSnapshot) {
         let monitor = &status.monitor;
         let has_monitor_warnings = !monitor.warnings.is_empty();

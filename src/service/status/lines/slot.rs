@@ -1,4 +1,5 @@
-//! Builds the lines of `pgoutbox status` and the web UI about the source: its lag, slot, WAL and walsender.
+//! Builds the lines of `pgoutbox status` and the web UI about the source: its lag, slot, WAL and
+//! walsender.
 //!
 //! Most values come from the monitor.
 
@@ -28,7 +29,8 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let monitor = &status.monitor;
     let mut lines = Vec::new();
 
-    // Only a Cassandra relay has a consumer group. A late row became visible only after its time was read, and was found by a sweep.
+    // Only a Cassandra relay has a consumer group. A late row became visible only after its time
+    // was read, and was found by a sweep.
     if let Some(group) = &status.relay.group {
         let late = counted(status.late_events.unwrap_or_default(), "late row");
         lines.push(StatusLine::new("group", format!("{group}, {late}")));
@@ -42,7 +44,8 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     }
 
     lines.extend([lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)]);
-    // The budget is how much WAL the slot may retain during an outage before events are parked. It gets a line only while it is in use.
+    // The budget is how much WAL the slot may retain during an outage before events are parked. It
+    // gets a line only while it is in use.
     let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     lines.extend(
         budget.map(|budget| StatusLine::new("WAL", budget.to_string()).with_tone(Tone::Warning)),
@@ -65,7 +68,8 @@ pub(super) fn backlog_line(status: &StatusSnapshot) -> StatusLine {
 fn backlog_without_slot(status: &StatusSnapshot) -> Option<StatusLine> {
     let monitor = &status.monitor;
 
-    // Only a Cassandra relay has a consumer group. It reads rows once they are older than a configured delay.
+    // Only a Cassandra relay has a consumer group. It reads rows once they are older than a
+    // configured delay.
     if status.relay.group.is_some() {
         let lag = show_or_unknown(monitor.lag.lag_seconds, |lag| {
             format!("{}, not counting the delay", show_seconds(lag))
@@ -118,8 +122,9 @@ fn show_size(bytes: Option<u64>) -> String {
     show_or_unknown(bytes, |bytes| show_bytes(bytes as f64))
 }
 
-/// Formats a lag, and shows up to 2 bytes as 0. A relay that has caught up may confirm a tagged position, which is deliberately
-/// 1 or 2 bytes short of the real one, so that difference is no real lag.
+/// Formats a lag, and shows up to 2 bytes as 0. A relay that has caught up may confirm a tagged
+/// position, which is deliberately 1 or 2 bytes short of the real one, so that difference is no
+/// real lag.
 fn show_lag_bytes(bytes: Option<u64>) -> String {
     show_size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
 }
@@ -139,7 +144,8 @@ fn lag_line(status: &StatusSnapshot) -> StatusLine {
         return StatusLine::new("lag", "unknown");
     }
 
-    // The sample's age is appended only if one of the two values comes from the sample, and the sample is no longer fresh.
+    // The sample's age is appended only if one of the two values comes from the sample, and the
+    // sample is no longer fresh.
     let is_from_sample = sampled_bytes.is_some() || monitor.lag.lag_seconds.is_some();
     let age =
         status.monitor_age_seconds.filter(|age| is_from_sample && *age > MAX_FRESH_SAMPLE_SECONDS);
@@ -174,8 +180,9 @@ fn time_left_line(monitor: &SlotReport) -> StatusLine {
 fn explain_missing_forecast(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
-        // A slot with a `safe_wal_size` has a limit, so the lack of a forecast means that it is not approaching that limit. `free_bytes`
-        // is the free space on the WAL volume, if that is monitored.
+        // A slot with a `safe_wal_size` has a limit, so the lack of a forecast means that it is not
+        // approaching that limit. `free_bytes` is the free space on the WAL volume, if that
+        // is monitored.
         Some(slot) if slot.safe_wal_size.is_some() && monitor.free_bytes.is_none() => {
             ("the slot is not at risk; the WAL volume is not monitored", Tone::Plain)
         }
@@ -254,8 +261,9 @@ fn wal_line(status: &StatusSnapshot) -> StatusLine {
     StatusLine::new("WAL", text)
 }
 
-/// Returns the later of the relay's and the monitor's confirmed position, or `None` if neither knows one. The relay's is
-/// zero before it streams, and is outdated on a standby instance, whose slot another instance advances.
+/// Returns the later of the relay's and the monitor's confirmed position, or `None` if neither
+/// knows one. The relay's is zero before it streams, and is outdated on a standby instance, whose
+/// slot another instance advances.
 fn confirmed_position(status: &StatusSnapshot) -> Option<Lsn> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
@@ -280,7 +288,8 @@ fn walsender_line(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
         "pid {pid}, lag: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
         wait.unwrap_or_default()
     );
-    // The danger is that the server counts the relay as a synchronous standby, so that commits could wait for it.
+    // The danger is that the server counts the relay as a synchronous standby, so that commits
+    // could wait for it.
     let tone = if monitor.synchronous_standby_danger().is_some() { Tone::Bad } else { Tone::Plain };
     StatusLine::new("walsender", text).with_tone(tone)
 }

@@ -1,5 +1,5 @@
-//! Tests the exact text of `pgoutbox status`. Each test builds a response of `/status` from a relay's status and a report
-//! of the monitor.
+//! Tests the exact text of `pgoutbox status`. Each test builds a response of `/status` from a
+//! relay's status and a report of the monitor.
 
 mod short;
 
@@ -27,8 +27,8 @@ const NO_EARLIER_STATUS: Option<&StatusSnapshot> = None;
 /// The time 2026-01-02 03:04:05 UTC.
 const EXAMPLE_TIME_MICROS: i64 = 1_767_323_045_000_000;
 
-/// Returns the status of a relay that has been up for 3h12m. Its oldest unsettled event, if any, is 12.5 s old, and the
-/// monitor's sample, if any, is 0.5 s old.
+/// Returns the status of a relay that has been up for 3h12m. Its oldest unsettled event, if any, is
+/// 12.5 s old, and the monitor's sample, if any, is 0.5 s old.
 fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
     StatusSnapshot {
         overdue_rows: 0,
@@ -48,7 +48,8 @@ fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
     }
 }
 
-/// Returns the text of `status`, with its problems, without color or a width limit. Rates need `before`, an earlier status.
+/// Returns the text of `status`, with its problems, without color or a width limit. Rates need
+/// `before`, an earlier status.
 fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
     let status = &status.clone().diagnosed();
     let use_color = false;
@@ -60,7 +61,8 @@ fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
     lines.join("\n")
 }
 
-/// Returns a streaming relay with one connected sink, and a sample in which its slot is active and 2 KiB behind.
+/// Returns a streaming relay with one connected sink, and a sample in which its slot is active and
+/// 2 KiB behind.
 fn healthy() -> (RelayStatus, SlotReport) {
     let relay = RelayStatus {
         state: State::Streaming,
@@ -189,8 +191,8 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
 
-    // Two alerts fire. Both are on the metric `halted` and have a `condition`, which says that the metric is still past its threshold.
-    // They are therefore listed under the halt.
+    // Two alerts fire. Both are on the metric `halted` and have a `condition`, which says that the
+    // metric is still past its threshold. They are therefore listed under the halt.
     let mut status = status_of(&relay, &monitor);
     let halted = AlertStatus {
         name: "PgoutboxHalted".to_owned(),
@@ -444,8 +446,8 @@ fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
         assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
     }
 
-    // Without a sample, no age is shown, and the lag in seconds is unknown. The lag in bytes then comes from the relay, which has confirmed
-    // all that it has received.
+    // Without a sample, no age is shown, and the lag in seconds is unknown. The lag in bytes then
+    // comes from the relay, which has confirmed all that it has received.
     status.monitor = SlotReport::default();
     let lines = render(&status, NO_EARLIER_STATUS);
     assert!(lines.contains("\nlag         0B of WAL behind the database\n"), "{lines}");
@@ -479,7 +481,8 @@ fn the_later_of_the_relays_and_the_slots_confirmed_position_is_shown() {
     assert_confirmed(&relay, &monitor, "16/B374D848");
     assert_confirmed(&relay, &SlotReport::default(), "unknown");
 
-    // The relay's position is ahead after a recent confirmation, and behind if it has been a standby for a while.
+    // The relay's position is ahead after a recent confirmation, and behind if it has been a
+    // standby for a while.
     relay.confirmed = Lsn::new(0x16_B374_D900).into();
     assert_confirmed(&relay, &monitor, "16/B374D900");
     relay.confirmed = Lsn::new(0x16_0000_0000).into();
@@ -494,7 +497,8 @@ fn the_slot_is_unknown_before_the_first_sample() {
     assert!(lines.contains("slot        orders: unknown\n"), "{lines}");
 }
 
-/// Returns a status with these event counters. A different `started_micros` means that the relay has restarted.
+/// Returns a status with these event counters. A different `started_micros` means that the relay
+/// has restarted.
 fn status_with_counters(
     uptime_seconds: f64,
     started_micros: i64,

@@ -13,7 +13,8 @@ use crate::service::status::{
     History, Moment, ProblemKind, ProblemTracker, Readings, StatusSnapshot,
 };
 
-/// Returns a relay with two sinks, of which `billing` is paused and unreachable. Its 90 parked events nearly fill the table.
+/// Returns a relay with two sinks, of which `billing` is paused and unreachable. Its 90 parked
+/// events nearly fill the table.
 fn relay_with_paused_sink() -> RelayStatus {
     let obstacle = json!({"sink": "billing", "code": "paused", "events": 90, "parked": 90});
     let status = json!({

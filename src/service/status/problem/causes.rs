@@ -1,10 +1,14 @@
-//! Finds the problems that follow directly from the relay's status and from the report of the monitor. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox status`.
+//! Finds the problems that follow directly from the relay's status and from the report of the
+//! monitor. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox
+//! status`.
 //!
-//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An obstacle is *catching up* once its destination accepts events again and its backlog is being
+//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An
+//! obstacle is *catching up* once its destination accepts events again and its backlog is being
 //! delivered. A gap has a `fix` only if it needs an operator.
 //!
-//! The monitor's report is a [`SlotReport`]. Its `lag.failure` says why the latest sample has failed, and `lag.looked_at` is the time of
-//! the last successful one. `Problem::new` takes a kind, a severity, a cause and an effect.
+//! The monitor's report is a [`SlotReport`]. Its `lag.failure` says why the latest sample has
+//! failed, and `lag.looked_at` is the time of the last successful one. `Problem::new` takes a kind,
+//! a severity, a cause and an effect.
 
 use super::{Problem, ProblemKind as Kind, latent};
 use crate::config::Severity::{Critical, Info, Warning};
@@ -41,7 +45,8 @@ pub(super) fn find(
     monitor: &SlotReport,
     reload: ReloadStatus,
 ) -> Vec<Problem> {
-    // The report of a failing monitor still has its last sample, which may be outdated and is therefore ignored.
+    // The report of a failing monitor still has its last sample, which may be outdated and is
+    // therefore ignored.
     let unknown = SlotReport::default();
     let sample = if monitor.lag.failure.is_none() { monitor } else { &unknown };
 
@@ -91,8 +96,9 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             failures.add_all(&StateReason::of(relay).failures);
             (reason.clone(), fix.clone())
         }
-        // A running backfill means that the loss is already being repaired. And if the relay's state has changed since the sample,
-        // the lost slot may have been replaced in the meantime.
+        // A running backfill means that the loss is already being repaired. And if the relay's
+        // state has changed since the sample, the lost slot may have been replaced in the
+        // meantime.
         _ if monitor.backfill.is_some() || sample_predates_state => return None,
         // The fix is worded for the managed service that hosts the server, if any.
         _ => (danger.to_string(), danger.remedy.render(monitor.managed.as_ref())),
@@ -219,12 +225,14 @@ fn unavailable_stored_state(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem { detail: Some(error.reason.clone()), ..problem.with_fix(error.fix.clone()) })
 }
 
-/// Whether an unavailable database is the reason that the relay is starting or blocked. The sign of that is a failing monitor.
+/// Whether an unavailable database is the reason that the relay is starting or blocked. The sign of
+/// that is a failing monitor.
 ///
-/// `Blocked` must be considered, because a polling relay reports that state when it first loses its connection. But the database
-/// is not blamed for a blocked relay in these cases:
+/// `Blocked` must be considered, because a polling relay reports that state when it first loses its
+/// connection. But the database is not blamed for a blocked relay in these cases:
 ///
-/// - The relay has a slot. It then still has its replication connection, so the server is up, even if the monitor cannot connect.
+/// - The relay has a slot. It then still has its replication connection, so the server is up, even
+///   if the monitor cannot connect.
 /// - All sinks are down, or a destination rejects events, either of which explains the state.
 fn is_database_unavailable(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
@@ -257,7 +265,8 @@ fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// Reports a pause. An outage of the paused sink is expected during maintenance, so it is only a detail.
+/// Reports a pause. An outage of the paused sink is expected during maintenance, so it is only a
+/// detail.
 fn paused_sink(relay: &RelayStatus, pause: &PausedSink) -> Problem {
     let effect = match relay.is_every_sink_paused() {
         true => EFFECT_DELIVERY_STOPPED,
@@ -274,7 +283,8 @@ fn paused_sink(relay: &RelayStatus, pause: &PausedSink) -> Problem {
     }
 }
 
-/// Reports a refused reload without its error, which can quote the configuration file, while `/status` is public.
+/// Reports a refused reload without its error, which can quote the configuration file, while
+/// `/status` is public.
 fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
     let since = reload.refused_since?;
     let cause = match reload.line {
@@ -326,8 +336,8 @@ fn throttled(sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// Reports that the relay cannot read or remove parked events. This replaces [`parked_events`], because the relay then
-/// cannot know whether their destinations still reject them.
+/// Reports that the relay cannot read or remove parked events. This replaces [`parked_events`],
+/// because the relay then cannot know whether their destinations still reject them.
 fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
     let failure = relay.parked.retry_failure.as_ref()?;
     let events = counted(relay.parked.events, "parked event");
@@ -381,13 +391,14 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem::new(Kind::CatchUp, Info, cause, EFFECT_KEYS_WAIT).with_fix(fix.to_owned()))
 }
 
-/// Reports the held and parked events that no other problem covers. It omits those of a sink that is down or paused, those of a
-/// catch-up, and those that already block or halt the relay.
+/// Reports the held and parked events that no other problem covers. It omits those of a sink that
+/// is down or paused, those of a catch-up, and those that already block or halt the relay.
 fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !obstacle.catching_up && !relay.is_paused(&obstacle.sink));
     parked.obstacles.retain(|obstacle| {
-        // `halts` means that the route has `refused: halt`. A relay is ready while it streams or is a standby.
+        // `halts` means that the route has `refused: halt`. A relay is ready while it streams or is
+        // a standby.
         let stops_relay = obstacle.halts && !relay.state.is_ready();
         relay.outage_of(&obstacle.sink).is_none() && !stops_relay
     });
@@ -395,7 +406,8 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     if parked.obstacles.len() < relay.parked.obstacles.len() {
         parked = ParkedStatus {
             events: parked.obstacles.iter().map(|it| it.parked).sum(),
-            // `waiting` counts the events that are held in memory. It is cleared, because it includes those of the omitted obstacles.
+            // `waiting` counts the events that are held in memory. It is cleared, because it
+            // includes those of the omitted obstacles.
             waiting: 0,
             ..parked
         };
@@ -403,9 +415,11 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
 
     let list_hint =
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
-    // `main_obstacle` finds the error code that affects the most events, and returns the largest obstacle with that code.
+    // `main_obstacle` finds the error code that affects the most events, and returns the largest
+    // obstacle with that code.
     let main = parked.main_obstacle()?;
-    // The event is named by its ID, because an ordering key can be personal data, and `/status` is public.
+    // The event is named by its ID, because an ordering key can be personal data, and `/status` is
+    // public.
     let effect = match main.event.as_str() {
         event if main.keys == 1 && parked.obstacles.len() == 1 && !event.is_empty() => {
             format!("later events with the same ordering key wait behind event `{event}`")
@@ -429,7 +443,8 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
     let tables_need_no_operator =
         monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.fix.is_none());
     let (severity, effect) = match gap.fix {
-        // Only the slot's gap needs an operator. The tables are backfilled automatically, but that cannot find deleted rows.
+        // Only the slot's gap needs an operator. The tables are backfilled automatically, but that
+        // cannot find deleted rows.
         Some(_) if tables_need_no_operator => {
             (Critical, "its rows are backfilled, but those that were deleted are lost")
         }
@@ -520,7 +535,8 @@ fn column_problems(columns: &ColumnReport) -> Vec<Problem> {
 
 /// Returns the two possible problems of a schedule table: a failure, and overdue events.
 fn schedule_problems(status: &ScheduleStatus) -> [Option<Problem>; 2] {
-    // `retry_error` is the error of a due row that could not be moved to the outbox, and is being retried.
+    // `retry_error` is the error of a due row that could not be moved to the outbox, and is being
+    // retried.
     let overdue_fix = match &status.retry_error {
         // If logical replication writes the table, the publisher's relay moves its rows.
         _ if status.subscription.is_some() => {
@@ -553,7 +569,8 @@ fn schedule_problems(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     [failed, overdue]
 }
 
-/// Returns the problems with shards, receipts, incomplete keys and, for Cassandra, rows that the relay does not read.
+/// Returns the problems with shards, receipts, incomplete keys and, for Cassandra, rows that the
+/// relay does not read.
 fn database_problems(monitor: &SlotReport) -> Vec<Problem> {
     let shards = monitor.shards.as_ref();
     let receipts = monitor.receipts.as_ref();

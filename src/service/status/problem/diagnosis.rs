@@ -1,8 +1,11 @@
-//! Relates alerts to the problems that cause them, both for the list in `status` and for the text of an alert.
+//! Relates alerts to the problems that cause them, both for the list in `status` and for the text
+//! of an alert.
 //!
 //! If no current problem explains an alert, its text names one of its [`LatentCauses`].
 //!
-//! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and its latent causes. The monitor's field `holding` lists the open transactions that hold the slot back.
+//! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and
+//! its latent causes. The monitor's field `holding` lists the open transactions that hold the slot
+//! back.
 
 use super::{Problem, ProblemKind as Kind, causes, latent};
 use crate::config::{AlertMetric as M, Severity};
@@ -36,7 +39,8 @@ impl<'a> Diagnosis<'a> {
             LatentCauses::None => Vec::new(),
             LatentCauses::Sinks => self.failing_or_paused_sinks(metric),
             LatentCauses::StandbyAndSinks => {
-                // The walsender may be waiting for a standby server in `synchronized_standby_slots`.
+                // The walsender may be waiting for a standby server in
+                // `synchronized_standby_slots`.
                 let standby = latent::awaited_standby(self.monitor);
                 standby.into_iter().chain(self.failing_or_paused_sinks(metric)).collect()
             }
@@ -44,7 +48,8 @@ impl<'a> Diagnosis<'a> {
                 self.monitor.holding.iter().map(latent::open_transaction).collect()
             }
             LatentCauses::SlotHolders => self.slot_holders(metric),
-            // If another slot or the archiver is filling the disk, the relay's own slot is not to blame.
+            // If another slot or the archiver is filling the disk, the relay's own slot is not to
+            // blame.
             LatentCauses::WalHolders => match latent::other_wal_holder(self.monitor) {
                 Some(holder) => vec![holder],
                 None => self.slot_holders(metric),
@@ -52,7 +57,8 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Returns all problems, with each alert listed under its most likely cause. An alert without one becomes a problem itself.
+    /// Returns all problems, with each alert listed under its most likely cause. An alert without
+    /// one becomes a problem itself.
     pub(super) fn group_alerts(mut self, alerts: &[AlertStatus]) -> Vec<Problem> {
         for alert in alerts {
             self.add_alert(alert);
@@ -61,19 +67,21 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn add_alert(&mut self, alert: &AlertStatus) {
-        // `condition` describes how the threshold is exceeded. A firing alert lacks it if its metric has recovered or is unknown,
-        // and is then not listed.
+        // `condition` describes how the threshold is exceeded. A firing alert lacks it if its
+        // metric has recovered or is unknown, and is then not listed.
         let Some(condition) = &alert.condition else { return };
         let Some(metric) = M::from_name(&alert.metric) else { return };
         let relation = MetricDefinition::of(metric).relation;
         let subject = Some(metric.name().to_owned());
-        // Parse the alert's severity from its name. Any other name than these two counts as a warning.
+        // Parse the alert's severity from its name. Any other name than these two counts as a
+        // warning.
         let severity = [Severity::Critical, Severity::Info]
             .into_iter()
             .find(|severity| severity.name() == alert.severity)
             .unwrap_or(Severity::Warning);
 
-        // List the alert under its cause or, failing that, under an earlier alert on the same metric.
+        // List the alert under its cause or, failing that, under an earlier alert on the same
+        // metric.
         let cause_index = self.related_indexes(metric, relation.causes).first().copied();
         let same_metric_index = self
             .problems
@@ -89,7 +97,8 @@ impl<'a> Diagnosis<'a> {
 
         let runbook = alert.runbook_url.as_ref().map(|url| format!("see {url}"));
         let fix = condition.fix.clone().or(runbook);
-        // The alert becomes a problem of its own. `relation.effect` is a text that says what it means for delivery.
+        // The alert becomes a problem of its own. `relation.effect` is a text that says what it
+        // means for delivery.
         let cause = &condition.headline;
         let problem = Problem::new(Kind::Alert, severity, cause, relation.effect).with_fix(fix);
         let detail = Some(condition.details.join("; ")).filter(|detail| !detail.is_empty());
@@ -106,13 +115,15 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns everything that keeps the slot from advancing, the most likely first.
     fn slot_holders(&self, metric: M) -> Vec<Problem> {
-        // Any problem that delays delivery, such as a halt or a sink's outage, also holds back the confirmed position.
+        // Any problem that delays delivery, such as a halt or a sink's outage, also holds back the
+        // confirmed position.
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         // The problem of a stall names an awaited standby itself.
         let is_stalled = delays.iter().any(|problem| problem.kind == Kind::Stalled);
         let standby = if is_stalled { None } else { latent::awaited_standby(self.monitor) };
         let mut on_server = Vec::from_iter(standby);
-        // The transactions are sorted by age. The oldest explains the slot's lag only if it is at least as old as that lag.
+        // The transactions are sorted by age. The oldest explains the slot's lag only if it is at
+        // least as old as that lag.
         if let Some(oldest) = self.monitor.holding.first()
             && self.monitor.lag.lag_seconds.is_none_or(|lag| oldest.age_seconds >= lag)
         {
@@ -120,8 +131,8 @@ impl<'a> Diagnosis<'a> {
         }
         let sinks = self.failing_or_paused_sinks(metric);
 
-        // Once the WAL budget makes the relay park events, the slot advances despite a sink's outage. A cause on the server is
-        // then the more likely one.
+        // Once the WAL budget makes the relay park events, the slot advances despite a sink's
+        // outage. A cause on the server is then the more likely one.
         let is_parking =
             self.relay.wal_budget.is_some_and(|budget| budget.state == BudgetState::Parking);
         if is_parking {
@@ -131,8 +142,8 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Returns the sinks that have begun to fail, and then the paused ones. A pause is only a latent cause, so that an alert about
-    /// its consequences is listed as a problem of its own.
+    /// Returns the sinks that have begun to fail, and then the paused ones. A pause is only a
+    /// latent cause, so that an alert about its consequences is listed as a problem of its own.
     fn failing_or_paused_sinks(&self, metric: M) -> Vec<Problem> {
         let sinks = unpaused_sinks(self.relay).filter(|sink| concerns_sink(metric, sink));
         let pauses = self.related_problems(metric, &[Kind::Paused]);
@@ -144,7 +155,8 @@ impl<'a> Diagnosis<'a> {
         indexes.into_iter().filter_map(|index| self.problems.get(index).cloned()).collect()
     }
 
-    /// Returns the indexes of the problems of these kinds that concern `metric`, in the order of `kinds`.
+    /// Returns the indexes of the problems of these kinds that concern `metric`, in the order of
+    /// `kinds`.
     fn related_indexes(&self, metric: M, kinds: &[Kind]) -> Vec<usize> {
         let mut indexes = Vec::new();
         for kind in kinds {
@@ -157,8 +169,9 @@ impl<'a> Diagnosis<'a> {
         indexes
     }
 
-    /// Whether `problem`, whose kind is among the possible causes of `metric`, applies to it. That is always so, except that the
-    /// outage or pause of a sink applies only if the metric counts that sink. The `subject` of such a problem is the sink's name.
+    /// Whether `problem`, whose kind is among the possible causes of `metric`, applies to it. That
+    /// is always so, except that the outage or pause of a sink applies only if the metric
+    /// counts that sink. The `subject` of such a problem is the sink's name.
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
         let name = problem.subject.as_deref().unwrap_or_default();
         match problem.kind {
@@ -187,7 +200,8 @@ impl<'a> Diagnosis<'a> {
             | M::ParkedEvents
             | M::ParkedKeys
             | M::WaitingEvents => false,
-            // A pause causes lag only while it holds back the confirmed position, which its parked events do not.
+            // A pause causes lag only while it holds back the confirmed position, which its parked
+            // events do not.
             _ => {
                 relay.is_every_sink_paused()
                     || relay.blocked_by.as_ref().is_some_and(|event| event.sink == sink)
@@ -196,7 +210,8 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-/// Whether `sink` can contribute to `metric`. A sink counts as disconnected or as blocked, but never as both.
+/// Whether `sink` can contribute to `metric`. A sink counts as disconnected or as blocked, but
+/// never as both.
 fn concerns_sink(metric: M, sink: &SinkStatus) -> bool {
     match metric {
         M::SinksDisconnected => !sink.connected,

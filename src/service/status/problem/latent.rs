@@ -1,5 +1,6 @@
-//! Describes the [latent causes](crate::service::status::figures::LatentCauses) of alerts, such as an open transaction.
-//! The diagnosis of an alert reports them as problems only if they explain that alert.
+//! Describes the [latent causes](crate::service::status::figures::LatentCauses) of alerts, such as
+//! an open transaction. The diagnosis of an alert reports them as problems only if they explain
+//! that alert.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;
@@ -13,8 +14,9 @@ use crate::routing::Destination;
 /// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
 const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
 
-/// Creates a problem with this cause and fix. Its kind, severity and effect are placeholders, because the alert supplies its own.
-/// With a `fix` of `None`, the problem refers to `pgoutbox check`.
+/// Creates a problem with this cause and fix. Its kind, severity and effect are placeholders,
+/// because the alert supplies its own. With a `fix` of `None`, the problem refers to `pgoutbox
+/// check`.
 fn latent_problem(cause: String, fix: impl Into<Option<String>>) -> Problem {
     Problem::new(Kind::Alert, Warning, cause, /* effect */ "").with_fix(fix)
 }
@@ -48,7 +50,8 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
         return None;
     }
 
-    // The disconnected standbys, which have no lag, are to blame. If there are none, those that are furthest behind are.
+    // The disconnected standbys, which have no lag, are to blame. If there are none, those that are
+    // furthest behind are.
     let standbys = &walsender.synchronized_standbys;
     let worst_lag = if standbys.iter().any(|it| it.lag_bytes.is_none()) {
         None
@@ -71,7 +74,8 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
         walsender.pid,
         awaited_slots.join("`, `")
     );
-    // The fix is worded for the managed service that hosts the server, such as Amazon RDS, if there is one.
+    // The fix is worded for the managed service that hosts the server, such as Amazon RDS, if there
+    // is one.
     let fix =
         stop_waiting_for_standby(&remaining_slots.join(", ")).render(monitor.managed.as_ref());
     Some(latent_problem(cause, fix))
@@ -97,8 +101,9 @@ pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     })
 }
 
-/// Describes a sink that is disconnected or has a blocked destination. A sink can report either before any event has failed.
-/// Returns `None` for a healthy sink, and if the whole sink is blocked, because `status` always lists such an outage as a problem.
+/// Describes a sink that is disconnected or has a blocked destination. A sink can report either
+/// before any event has failed. Returns `None` for a healthy sink, and if the whole sink is
+/// blocked, because `status` always lists such an outage as a problem.
 pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     if sink.outage().is_some() {
         return None;

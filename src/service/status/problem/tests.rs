@@ -1,7 +1,9 @@
-//! Tests which problems are derived from a status, how they are ranked, and which alerts are listed under them.
+//! Tests which problems are derived from a status, how they are ranked, and which alerts are listed
+//! under them.
 //!
-//! An alert is listed under the problem that causes it, which then has at least the alert's severity. An alert without such a
-//! problem becomes one itself, of the kind `Alert`. Each alert here is named after its metric.
+//! An alert is listed under the problem that causes it, which then has at least the alert's
+//! severity. An alert without such a problem becomes one itself, of the kind `Alert`. Each alert
+//! here is named after its metric.
 
 use serde_json::{Value, json};
 
@@ -10,7 +12,8 @@ use crate::service::status::{AlertStatus, Explanation};
 
 const NO_ALERTS: &[(&str, &str)] = &[];
 
-/// Parses `document` as a response of `/status`, and adds a firing alert for each pair of a metric and a severity.
+/// Parses `document` as a response of `/status`, and adds a firing alert for each pair of a metric
+/// and a severity.
 fn status(document: Value, alerts: &[(&str, &str)]) -> StatusSnapshot {
     let alert = |(metric, severity): &(&str, &str)| {
         let alert = json!({"name": metric, "metric": metric, "severity": severity, "state": "firing", "rule": "", "labels": {}});
@@ -25,7 +28,8 @@ fn status(document: Value, alerts: &[(&str, &str)]) -> StatusSnapshot {
     }
 }
 
-/// Returns the problems in the order of their rank, each as its severity, its kind and the names of its alerts.
+/// Returns the problems in the order of their rank, each as its severity, its kind and the names of
+/// its alerts.
 fn ranked_problems(status: &StatusSnapshot) -> Vec<String> {
     let problems = ProblemTracker::default().update(status);
     problems
@@ -49,8 +53,8 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
         ["Critical Alert slot_seconds_to_full_disk", "Warning Backfill slot_lag_seconds"]
     );
 
-    // `condition` describes how the metric exceeds its threshold, and is `None` once it no longer does. Such an alert is not listed, so
-    // the backfill returns to its own severity.
+    // `condition` describes how the metric exceeds its threshold, and is `None` once it no longer
+    // does. Such an alert is not listed, so the backfill returns to its own severity.
     for alert in &mut status.alerts {
         alert.condition = None;
     }
@@ -59,7 +63,8 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
 
 #[test]
 fn the_sample_of_a_failing_monitor_is_ignored() {
-    // The outdated sample has two problems that must not be listed: a gap that needs an operator, and one of two shards stopped.
+    // The outdated sample has two problems that must not be listed: a gap that needs an operator,
+    // and one of two shards stopped.
     let monitor = json!({"failure": "refused", "gaps": [{"fix": "recover"}], "shards": {"of": 2, "inactive": [1]}});
     let status = status(
         json!({"state": "starting", "reason": "refused", "monitor": monitor}),
@@ -71,7 +76,8 @@ fn the_sample_of_a_failing_monitor_is_ignored() {
 #[test]
 fn a_problem_keeps_its_start_time_until_it_is_resolved() {
     let tracker = ProblemTracker::default();
-    // This reports a state that began at `micros`, and returns the start time of the resulting problem, if any.
+    // This reports a state that began at `micros`, and returns the start time of the resulting
+    // problem, if any.
     let problem_start = |state: &str, micros| {
         let document =
             json!({"state": state, "reason": "", "state_since": Timestamp::from_micros(micros)});
@@ -90,8 +96,8 @@ fn a_problem_keeps_its_start_time_until_it_is_resolved() {
 
 #[test]
 fn a_failing_monitor_does_not_make_a_blocked_wal_stream_critical() {
-    // A blocked relay with a slot still has its replication connection. The database is therefore not reported as unreachable,
-    // although the monitor cannot connect.
+    // A blocked relay with a slot still has its replication connection. The database is therefore
+    // not reported as unreachable, although the monitor cannot connect.
     let document =
         json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
     assert_eq!(ranked_problems(&status(document, NO_ALERTS)), ["Warning Blocked "]);
@@ -99,7 +105,8 @@ fn a_failing_monitor_does_not_make_a_blocked_wal_stream_critical() {
 
 #[test]
 fn the_fix_for_overdue_events_depends_on_the_sqlstate() {
-    // This returns the fix for a scheduled event that is overdue, because moving it to the outbox keeps failing with `error`.
+    // This returns the fix for a scheduled event that is overdue, because moving it to the outbox
+    // keeps failing with `error`.
     let fix = |error: &str| {
         let schedule = json!({"overdue_rows": 1, "retry_error": error});
         let document = json!({"state": "streaming", "monitor": {"schedules": [schedule]}});

@@ -32,10 +32,12 @@ const DEAD_LETTER_HEADERS: [&str; 5] = [
 
 /// The attribute that always combines the relay's headers in a dead letter.
 const DEAD_LETTER_ATTRIBUTE: &str = "pgoutbox-dead-letter";
-/// The attribute that combines the relay's headers in any other message, if they do not fit separately.
+/// The attribute that combines the relay's headers in any other message, if they do not fit
+/// separately.
 const OVERFLOW_ATTRIBUTE: &str = "pgoutbox-headers";
 
-/// Returns the attributes of `event`. A NULL or empty header is left out, because the services cannot represent it.
+/// Returns the attributes of `event`. A NULL or empty header is left out, because the services
+/// cannot represent it.
 pub(super) fn from_headers(
     event: &RoutedEvent,
     service: AmazonService,
@@ -84,8 +86,9 @@ fn attribute<'a>(name: &'a str, bytes: &'a [u8], service: AmazonService) -> Attr
     Attribute { name, value, is_binary: text.is_none(), value_bytes: bytes.len() }
 }
 
-/// SNS rejects emoji in a string attribute, without defining them. This matches the blocks of pictographs, the selector that turns
-/// the preceding character into an emoji, and everything beyond Unicode's Basic Multilingual Plane.
+/// SNS rejects emoji in a string attribute, without defining them. This matches the blocks of
+/// pictographs, the selector that turns the preceding character into an emoji, and everything
+/// beyond Unicode's Basic Multilingual Plane.
 fn may_be_emoji(character: char) -> bool {
     matches!(character, '\u{2300}'..='\u{23FF}' | '\u{25A0}'..='\u{27BF}' | '\u{2B00}'..='\u{2BFF}' | '\u{FE0F}' | '\u{10000}'..)
 }

@@ -26,7 +26,8 @@ fn sqs() -> AmazonConfig {
     }
 }
 
-/// Builds an event with the key `42` for a FIFO queue. Its row is a dummy, which the mapping does not read.
+/// Builds an event with the key `42` for a FIFO queue. Its row is a dummy, which the mapping does
+/// not read.
 fn event(value: &[u8], headers: &[(&str, &str)]) -> RoutedEvent {
     let shape = Shape {
         declarations: Vec::new(),

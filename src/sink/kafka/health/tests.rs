@@ -18,7 +18,8 @@ fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// Returns a new `ProducerHealth`, and a function that converts seconds since the start into an instant.
+/// Returns a new `ProducerHealth`, and a function that converts seconds since the start into an
+/// instant.
 fn start() -> (ProducerHealth, impl Fn(u64) -> Instant) {
     let start = Instant::now();
     (ProducerHealth::new(seconds(SOCKET_TIMEOUT_SECONDS)), move |count| start + seconds(count))
@@ -33,8 +34,8 @@ fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
     health.on_window_full(at(90));
     assert_eq!(health.replacement(), None);
 
-    // A lookup that times out is no sign of an outage if throttling has delayed it. That is possible only if the lookup
-    // shared the producer's connection.
+    // A lookup that times out is no sign of an outage if throttling has delayed it. That is
+    // possible only if the lookup shared the producer's connection.
     let lookup_timeout = seconds(5);
     for used_producer in [true, false] {
         let is_explained = health.explains_lookup_timeout(lookup_timeout, used_producer, at(90));
@@ -50,7 +51,8 @@ fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
 fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions() {
     let (mut health, at) = start();
     for (time, verdict) in [(30, StallVerdict::Slow), (300, StallVerdict::Starved)] {
-        // The partition has waited since the start, but its leader acknowledged another partition two seconds ago.
+        // The partition has waited since the start, but its leader acknowledged another partition
+        // two seconds ago.
         health.on_acknowledged(LEADER, at(time - 2));
         assert_eq!(health.on_stall(LEADER, seconds(time), at(time)), verdict);
         health.on_window_full(at(time));
@@ -62,7 +64,8 @@ fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions()
 fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
     for (is_full, timeout) in [(true, SOCKET_TIMEOUT_SECONDS), (false, 60)] {
         let (mut health, at) = start();
-        // The stall is reported every second, from when the leader counts as hanging until a replacement is requested.
+        // The stall is reported every second, from when the leader counts as hanging until a
+        // replacement is requested.
         let replaced_at = (10..).find(|time| {
             health.on_stall(LEADER, seconds(*time), at(*time));
             if is_full {
@@ -72,7 +75,8 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
         });
         assert_eq!(replaced_at, Some(timeout));
 
-        // The old stall does not count against the new producers. No batch was rejected, so they have no events to retry singly.
+        // The old stall does not count against the new producers. No batch was rejected, so they
+        // have no events to retry singly.
         let events_of_rejected_batches = 0;
         health.on_replaced(events_of_rejected_batches, at(60));
         health.on_window_full(at(99));
@@ -80,7 +84,8 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
     }
 }
 
-/// After a failed lookup, the sink tests the brokers with a new client. If they answer that one, the producer is at fault.
+/// After a failed lookup, the sink tests the brokers with a new client. If they answer that one,
+/// the producer is at fault.
 #[test]
 fn failed_lookups_replace_the_producer_only_if_brokers_answer_another_client() {
     let (mut health, at) = start();
@@ -138,7 +143,8 @@ fn isolation_ends_without_suspects_or_progress() {
 #[test]
 fn an_acknowledgement_resets_the_backoff() {
     let (mut health, _) = start();
-    // Each failure comes with the sink's total of acknowledged events, which rises before the last one.
+    // Each failure comes with the sink's total of acknowledged events, which rises before the last
+    // one.
     let acknowledged_totals = [7, 7, 7, 8];
     let backoff_steps = acknowledged_totals.map(|total| health.on_unexplained_failure(total));
     assert_eq!(backoff_steps, [0, 1, 2, 0]);

@@ -1,6 +1,6 @@
-//! Reads complete Kafka records, with their values and all headers. `pgoutbox trace` reads a single record.
-//! `pgoutbox verify --migration` reads a sample of each topic's newest records, to compare what Debezium has written with
-//! what the relay would send.
+//! Reads complete Kafka records, with their values and all headers. `pgoutbox trace` reads a single
+//! record. `pgoutbox verify --migration` reads a sample of each topic's newest records, to compare
+//! what Debezium has written with what the relay would send.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::sink::kafka::admin::QuietContext;
 use crate::sink::kafka::cluster::run_blocking;
 use crate::sink::kafka::error;
 
-/// Records are passed to the caller in batches. A batch ends with the record that takes it to this size or beyond.
+/// Records are passed to the caller in batches. A batch ends with the record that takes it to this
+/// size or beyond.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Which records to read. Times are milliseconds since 1970.
@@ -44,12 +45,13 @@ pub struct WholeRecord {
 type Batch = (Arc<str>, Result<Vec<WholeRecord>, Failure>);
 
 impl TopicLogs {
-    /// Reads the topics in turn, and continues after one that cannot be read. Stops when the receiver is dropped.
+    /// Reads the topics in turn, and continues after one that cannot be read. Stops when the
+    /// receiver is dropped.
     pub fn sample(&self, topics: Vec<String>, range: SampleRange) -> mpsc::Receiver<Batch> {
         let (sender, batches) = mpsc::channel(1);
         let mut this = self.clone();
-        // A topic's last fetch finds no more records, so the broker holds it for this long. The next topic waits behind that
-        // fetch, so the time is kept short.
+        // A topic's last fetch finds no more records, so the broker holds it for this long. The
+        // next topic waits behind that fetch, so the time is kept short.
         this.properties.set("fetch.wait.max.ms", "10");
 
         spawn_blocking(move || {
@@ -110,7 +112,8 @@ impl TopicLogs {
         .await
     }
 
-    /// Reads one topic's sample, and passes it in batches to `send`, which returns whether to continue.
+    /// Reads one topic's sample, and passes it in batches to `send`, which returns whether to
+    /// continue.
     fn sample_topic(
         &self,
         client: &BaseConsumer<QuietContext>,
@@ -124,7 +127,8 @@ impl TopicLogs {
         let mut batch = Vec::new();
         let mut bytes = 0;
         self.each_message(client, topic, &spans, |message| {
-            // Timestamps need not ascend with offsets, so a span can include records outside the time range. They are skipped.
+            // Timestamps need not ascend with offsets, so a span can include records outside the
+            // time range. They are skipped.
             if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {
                 return true;
             }
@@ -170,8 +174,8 @@ impl SampleRange {
 }
 
 impl WholeRecord {
-    /// Returns the value of the last header with this name, like Java's `lastHeader`. The result is `None` if there is no
-    /// such header, and `Some(None)` if its value is null.
+    /// Returns the value of the last header with this name, like Java's `lastHeader`. The result is
+    /// `None` if there is no such header, and `Some(None)` if its value is null.
     pub fn header(&self, name: &str) -> Option<Option<&[u8]>> {
         self.headers.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_deref())
     }

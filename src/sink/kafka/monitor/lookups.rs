@@ -22,7 +22,8 @@ use crate::sink::kafka::usage::TopicUsage;
 /// How often a topic with a problem is looked up, and every topic while no broker answers.
 pub(in crate::sink::kafka) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A new topic becomes known to all brokers within this time, so a missing one is not reported sooner.
+/// A new topic becomes known to all brokers within this time, so a missing one is not reported
+/// sooner.
 const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// What a broker has answered about a topic.
@@ -33,15 +34,17 @@ pub(in crate::sink::kafka) struct TopicAnswer {
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
     pub found: Lookup,
-    /// The topic's configuration on the broker, such as `min.insync.replicas`. It is empty if it was not needed, or cannot be read.
+    /// The topic's configuration on the broker, such as `min.insync.replicas`. It is empty if it
+    /// was not needed, or cannot be read.
     pub settings: TopicSettings,
 }
 
 impl TopicMonitor {
     /// Returns when the topic must be looked up next.
     pub fn next_lookup(&self, topic: &TopicState, is_connected: bool, now: Instant) -> Instant {
-        // While the cluster counts as unavailable, even healthy topics use the short interval. A sink that is blocked as unreachable is
-        // unblocked only by an answered lookup, even if deliveries have already resumed.
+        // While the cluster counts as unavailable, even healthy topics use the short interval. A
+        // sink that is blocked as unreachable is unblocked only by an answered lookup, even
+        // if deliveries have already resumed.
         let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
         // After a lookup that no broker answered, the lookups of all topics back off.
@@ -49,7 +52,8 @@ impl TopicMonitor {
         topic.tracker.next_lookup_at(interval).max(end_of_backoff)
     }
 
-    /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers if the current ones cannot continue.
+    /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers
+    /// if the current ones cannot continue.
     pub fn on_topic_answer(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -57,15 +61,18 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        // `on_lookup` records the time of this lookup, and returns how long the topic has had its current gate.
+        // `on_lookup` records the time of this lookup, and returns how long the topic has had its
+        // current gate.
         let since_gate_change = topic.state.tracker.on_lookup(now);
         let may_be_propagating = since_gate_change < PROPAGATION_TIME;
-        // Ignore the answer if the gate changed or the topic was retired during the lookup. For example, metadata from before a rejected write
-        // must not reopen the topic that this write has closed.
+        // Ignore the answer if the gate changed or the topic was retired during the lookup. For
+        // example, metadata from before a rejected write must not reopen the topic that
+        // this write has closed.
         if topic.state.tracker.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
-        // A topic that a route names without placeholders (`Literal`) must exist even while it has no events.
+        // A topic that a route names without placeholders (`Literal`) must exist even while it has
+        // no events.
         let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.has_in_flight();
 
         match (answer.gate, &answer.found) {
@@ -74,17 +81,21 @@ impl TopicMonitor {
                 self.on_found(topic, partitions, answer, client, now);
             }
             (Gate::Open, Lookup::Refused(code)) if error::is_missing(*code) && !is_needed => {
-                // An unused topic has been deleted. Have it retired, so that the sink neither reports it as missing nor creates it again.
+                // An unused topic has been deleted. Have it retired, so that the sink neither
+                // reports it as missing nor creates it again.
                 topic.state.usage = TopicUsage::Deleted;
             }
             (Gate::NeedsLookup, Lookup::Refused(_)) => {
-                // The topic may have been deleted while it was retired, and if the sink is configured to create topics, the next lookup does so.
-                // The current producers would continue with the old topic's sequence numbers, so they must be replaced.
+                // The topic may have been deleted while it was retired, and if the sink is
+                // configured to create topics, the next lookup does so. The current
+                // producers would continue with the old topic's sequence numbers, so they must be
+                // replaced.
                 topic.state.tracker.enter_gate(Gate::Unknown, now);
                 self.health.request_replacement(Replacement::Planned);
             }
             (Gate::Open, Lookup::Refused(code)) => {
-                // The topic no longer accepts events. The replacement returns those that are still in flight to the relay.
+                // The topic no longer accepts events. The replacement returns those that are still
+                // in flight to the relay.
                 self.close(topic, *code, now);
                 self.health.request_replacement(Replacement::Planned);
             }
@@ -95,8 +106,9 @@ impl TopicMonitor {
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
             (_, Lookup::CreationFailed(failure)) => {
-                // A `Fixable` failure needs an operator, and is reported at once. Any other may only mean that Kafka's controller is
-                // changing, so it is reported only if it outlasts `PROPAGATION_TIME`.
+                // A `Fixable` failure needs an operator, and is reported at once. Any other may
+                // only mean that Kafka's controller is changing, so it is reported
+                // only if it outlasts `PROPAGATION_TIME`.
                 if failure.class() == FailureClass::Fixable || !may_be_propagating {
                     self.block(Some(topic.name), failure.clone(), Until::Cleared);
                 }
@@ -104,19 +116,22 @@ impl TopicMonitor {
         }
     }
 
-    /// Closes and blocks the topic because of the error `code`. It accepts no events until a lookup opens it again.
+    /// Closes and blocks the topic because of the error `code`. It accepts no events until a lookup
+    /// opens it again.
     pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
         let acked = topic.state.acked();
         topic.state.tracker.close(code, acked, now);
 
-        // A lookup shows that a missing topic is back, but only an acknowledgement shows that writes are allowed again.
+        // A lookup shows that a missing topic is back, but only an acknowledgement shows that
+        // writes are allowed again.
         let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
         let failure = self.error_context.topic_failure(topic.name, code);
         self.block(Some(topic.name), failure, until);
     }
 
-    /// Records the leaders, partition count and size limit of an existing topic. Then opens it if the producers can serve it, or, if it is
-    /// open already, checks its suspended and stalled partitions.
+    /// Records the leaders, partition count and size limit of an existing topic. Then opens it if
+    /// the producers can serve it, or, if it is open already, checks its suspended and stalled
+    /// partitions.
     fn on_found(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -134,8 +149,9 @@ impl TopicMonitor {
 
         topic.state.size_limit.update_settings(SizeSettings::of(&answer.settings));
         let limit = topic.state.size_limit.bytes();
-        // A limit below the producers' batch size requires new producers. A limit of 0 is ignored: no batch could satisfy it, and shrinking the
-        // batches would affect all other topics too.
+        // A limit below the producers' batch size requires new producers. A limit of 0 is ignored:
+        // no batch could satisfy it, and shrinking the batches would affect all other
+        // topics too.
         let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
         if needs_smaller_batches {
             self.health.request_replacement(Replacement::Planned);
@@ -144,7 +160,8 @@ impl TopicMonitor {
         if answer.gate == Gate::Open {
             let min_in_sync = number(&answer.settings, "min.insync.replicas").unwrap_or(1);
             self.reopen_partitions(topic, partitions, min_in_sync, now);
-            // Report the cause of a stall, and suspend the partitions that lack a leader or replicas. If the stall began only during this lookup,
+            // Report the cause of a stall, and suspend the partitions that lack a leader or
+            // replicas. If the stall began only during this lookup,
             // `min.insync.replicas` may not have been read, so leave that to the next lookup.
             if answer.was_stalled {
                 self.explain_stall(topic, partitions, min_in_sync, client, now);
@@ -154,16 +171,17 @@ impl TopicMonitor {
         }
     }
 
-    /// Records the partition count from a lookup. Returns whether events can be sent with it now, without a new session of the relay or new
-    /// producers.
+    /// Records the partition count from a lookup. Returns whether events can be sent with it now,
+    /// without a new session of the relay or new producers.
     fn learn_partition_count(
         &mut self,
         topic: &mut LockedTopic<'_>,
         count: usize,
         client: &ClientState,
     ) -> bool {
-        // `learn_partitions` does not put a changed count into use, but stores it in `pending_count`. If that is already set, an earlier
-        // lookup has logged and handled the change.
+        // `learn_partitions` does not put a changed count into use, but stores it in
+        // `pending_count`. If that is already set, an earlier lookup has logged and handled
+        // the change.
         let was_logged = topic.state.pending_count.is_some();
         let is_unchanged = topic.state.learn_partitions(count);
         if is_unchanged {
@@ -179,18 +197,21 @@ impl TopicMonitor {
             to: count,
         });
 
-        // A new count moves keys to other partitions. An active topic may have events in flight, so it keeps its count until the relay's
-        // next session. A retired topic has none, and can switch now.
+        // A new count moves keys to other partitions. An active topic may have events in flight, so
+        // it keeps its count until the relay's next session. A retired topic has none, and
+        // can switch now.
         //
-        // `awaits_lookup` means that the gate is `Unknown` or `NeedsLookup`, so the topic is either new or returning from retirement. It cannot
-        // be new here, because it already had a partition count.
+        // `awaits_lookup` means that the gate is `Unknown` or `NeedsLookup`, so the topic is either
+        // new or returning from retirement. It cannot be new here, because it already had a
+        // partition count.
         let was_retired = topic.state.awaits_lookup();
         if was_retired {
             topic.state.adopt_count_within_session();
         }
 
-        // A lookup refreshes only the first producer's metadata, so any others would not know the new count. Kafka never removes partitions,
-        // so a topic with fewer was recreated, and the producers' sequence numbers do not match it.
+        // A lookup refreshes only the first producer's metadata, so any others would not know the
+        // new count. Kafka never removes partitions, so a topic with fewer was recreated,
+        // and the producers' sequence numbers do not match it.
         let needs_new_producers =
             client.has_several_producers || (was_retired && count < old_count);
         if needs_new_producers {

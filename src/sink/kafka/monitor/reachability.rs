@@ -1,4 +1,5 @@
-//! Decides whether the cluster as a whole is reachable, from whether its brokers answer metadata requests.
+//! Decides whether the cluster as a whole is reachable, from whether its brokers answer metadata
+//! requests.
 //!
 //! A failed lookup marks the sink as disconnected. The sink is also blocked if lookups keep
 //! failing, if a partition is stalled, or if an operator must fix the cause.
@@ -19,10 +20,11 @@ use crate::sink::kafka::pool::ClusterState;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sink::kafka) struct FailedLookup {
     pub code: Code,
-    /// Whether the lookup was sent through a producer, where a throttling broker would delay it along with the deliveries.
+    /// Whether the lookup was sent through a producer, where a throttling broker would delay it
+    /// along with the deliveries.
     pub used_producer: bool,
-    /// Whether the request was repeated with a newly created client, and a broker answered that. This suggests that the cluster is up, and
-    /// only the producer is disconnected.
+    /// Whether the request was repeated with a newly created client, and a broker answered that.
+    /// This suggests that the cluster is up, and only the producer is disconnected.
     pub others_answered: bool,
 }
 
@@ -39,20 +41,24 @@ impl TopicMonitor {
         }
     }
 
-    /// Whether the sink is connected, its last lookup was answered, and it is not refusing events after a withdrawal.
+    /// Whether the sink is connected, its last lookup was answered, and it is not refusing events
+    /// after a withdrawal.
     pub(super) fn is_cluster_available(&self, is_connected: bool) -> bool {
         is_connected && self.health.is_available()
     }
 
     /// Records that a broker has answered a lookup or a cluster probe, which ends any outage.
     ///
-    /// The outage is subtracted from the time that each partition has waited for an acknowledgement. The caller must carry out that action
-    /// before it passes a topic's metadata to [`Self::on_topic_answer`], which would otherwise report those partitions as stalled.
+    /// The outage is subtracted from the time that each partition has waited for an
+    /// acknowledgement. The caller must carry out that action before it passes a topic's
+    /// metadata to [`Self::on_topic_answer`], which would otherwise report those partitions as
+    /// stalled.
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
-            // `health` remembers which leaders have stopped acknowledging, in order to time them out. The outage may explain their silence, so
-            // they are judged afresh at the next stall.
+            // `health` remembers which leaders have stopped acknowledging, in order to time them
+            // out. The outage may explain their silence, so they are judged afresh at
+            // the next stall.
             self.health.forget_hanging_leaders();
         }
 
@@ -64,7 +70,8 @@ impl TopicMonitor {
         }
     }
 
-    /// Marks the sink as disconnected, unless recent acknowledgements or throttling show that the cluster is reachable.
+    /// Marks the sink as disconnected, unless recent acknowledgements or throttling show that the
+    /// cluster is reachable.
     pub fn on_lookup_failed(&mut self, lookup: FailedLookup, client: &ClientState, now: Instant) {
         if self.health.explains_lookup_timeout(LOOKUP_TIMEOUT, lookup.used_producer, now) {
             return;
@@ -100,7 +107,8 @@ impl TopicMonitor {
         }
     }
 
-    /// Records that the thread for a lookup could not be started, and marks the sink as disconnected.
+    /// Records that the thread for a lookup could not be started, and marks the sink as
+    /// disconnected.
     pub fn on_lookup_not_started(&mut self, failure: Failure, client: &ClientState, now: Instant) {
         // No request was sent, so there is no sign that the brokers would answer another client.
         let others_answered = false;
@@ -108,7 +116,8 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
-    /// Accepts events again after a withdrawal, provided that the producers have been replaced and a broker has answered since.
+    /// Accepts events again after a withdrawal, provided that the producers have been replaced and
+    /// a broker has answered since.
     pub fn resume_if_answered(&mut self) {
         let is_replacement_pending = self.health.replacement().is_some();
         if is_replacement_pending {
@@ -117,24 +126,27 @@ impl TopicMonitor {
 
         let has_resumed = self.health.resume();
         if has_resumed {
-            // Remove any block of the whole sink, whose topic is `None`, regardless of the condition that would end it. A block that lasts until
-            // the next acknowledgement would never end, because the relay sends nothing to a blocked sink.
+            // Remove any block of the whole sink, whose topic is `None`, regardless of the
+            // condition that would end it. A block that lasts until
+            // the next acknowledgement would never end, because the relay sends nothing to a
+            // blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }
     }
 
-    /// Returns how much to deduct from each partition's wait for an acknowledgement, so that the outage that ends now does
-    /// not count as a stall. Returns `None` if there was no outage.
+    /// Returns how much to deduct from each partition's wait for an acknowledgement, so that the
+    /// outage that ends now does not count as a stall. Returns `None` if there was no outage.
     fn outage_to_deduct(&self, now: Instant) -> Option<Duration> {
         let first_failure = self.health.unreachable_since()?;
         if self.health.is_unreachable(now) {
-            // Deduct the entire wait. The outage began some time before it was noticed, and the producers have yet to
-            // reconnect.
+            // Deduct the entire wait. The outage began some time before it was noticed, and the
+            // producers have yet to reconnect.
             return Some(Duration::MAX);
         }
-        // Lookups failed only briefly, perhaps because they went to one hanging broker in a working cluster. If each such failure reset the
-        // waits, that broker's partitions would never time out. So deduct only the time since the first failed lookup was sent, which was
+        // Lookups failed only briefly, perhaps because they went to one hanging broker in a working
+        // cluster. If each such failure reset the waits, that broker's partitions would
+        // never time out. So deduct only the time since the first failed lookup was sent, which was
         // `LOOKUP_TIMEOUT` before its failure.
         Some(now.saturating_duration_since(first_failure) + LOOKUP_TIMEOUT)
     }

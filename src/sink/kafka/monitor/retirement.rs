@@ -1,8 +1,9 @@
 //! Decides when the monitor retires a topic that gets no events. Until its next event, the sink
 //! then no longer looks the topic up, creates it if it is missing, or blocks it.
 //!
-//! A retired topic has nothing in flight. It keeps its lanes, its partition count and its last acknowledged offsets. Partitions may be added
-//! unnoticed meanwhile, which changes the partition of a key. The gate therefore opens again only after a lookup has checked the count.
+//! A retired topic has nothing in flight. It keeps its lanes, its partition count and its last
+//! acknowledged offsets. Partitions may be added unnoticed meanwhile, which changes the partition
+//! of a key. The gate therefore opens again only after a lookup has checked the count.
 
 use std::time::Duration;
 
@@ -19,15 +20,18 @@ use crate::sink::kafka::usage::TopicUsage;
 /// A healthy topic is retired after this long without an event.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A topic with a problem is retired after this long without an event. The sink sees parked events only when they are retried, so this must
-/// exceed the backoff between retries, or a topic with parked events would look idle.
+/// A topic with a problem is retired after this long without an event. The sink sees parked events
+/// only when they are retried, so this must exceed the backoff between retries, or a topic with
+/// parked events would look idle.
 const BLOCKED_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How many topics must be retired before the producers are replaced to free librdkafka's state for them.
+/// How many topics must be retired before the producers are replaced to free librdkafka's state for
+/// them.
 const MIN_TOPICS_TO_RELEASE: usize = 100;
 
 impl TopicMonitor {
-    /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
+    /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup
+    /// is due immediately.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         self.retired_in_producers.remove(&topic.index);
 
@@ -36,20 +40,22 @@ impl TopicMonitor {
         topic.state.tracker.enter_gate(gate, now);
     }
 
-    /// Records an upper bound on how long ago the relay read its oldest unconfirmed event. That period does not count as idle time.
+    /// Records an upper bound on how long ago the relay read its oldest unconfirmed event. That
+    /// period does not count as idle time.
     pub fn set_unconfirmed_age(&mut self, age: Duration) {
         self.unconfirmed_age = age;
     }
 
-    /// Retires the topic if it is idle or deleted. The caller must keep the relay from sending meanwhile, or a retired topic
-    /// could have an event in flight.
+    /// Retires the topic if it is idle or deleted. The caller must keep the relay from sending
+    /// meanwhile, or a retired topic could have an event in flight.
     pub fn retire_if_idle(
         &mut self,
         topic: &mut LockedTopic<'_>,
         is_connected: bool,
         now: Instant,
     ) {
-        // A topic with events in flight counts as used. So does every topic during an outage, when the relay may be holding events back.
+        // A topic with events in flight counts as used. So does every topic during an outage, when
+        // the relay may be holding events back.
         if topic.state.has_in_flight() || !self.is_cluster_available(is_connected) {
             topic.state.usage.on_event();
             return;
@@ -57,14 +63,17 @@ impl TopicMonitor {
 
         if topic.state.usage == TopicUsage::Deleted {
             self.retire(topic, Gate::Unknown, now);
-            // If the topic is created again, the current idempotent producers would continue with the old topic's sequence numbers.
+            // If the topic is created again, the current idempotent producers would continue with
+            // the old topic's sequence numbers.
             self.plan_replacement();
             return;
         }
 
-        // `sample` returns how long the topic has had no event. Subtracting `unconfirmed_age` keeps the topic active until all its events are
-        // confirmed. That matters because a retired topic switches to a new partition count at once. A key's next event could go to a new
-        // partition, and a restart would then redeliver the key's older, unconfirmed events to that partition, behind the newer one.
+        // `sample` returns how long the topic has had no event. Subtracting `unconfirmed_age` keeps
+        // the topic active until all its events are confirmed. That matters because a
+        // retired topic switches to a new partition count at once. A key's next event could go to a
+        // new partition, and a restart would then redeliver the key's older, unconfirmed
+        // events to that partition, behind the newer one.
         let idle_time = topic.state.usage.sample(now).saturating_sub(self.unconfirmed_age);
         // Tests can disable the timeout, so that topics are retired as often as possible.
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
@@ -82,15 +91,18 @@ impl TopicMonitor {
         } else if let TopicUsage::Idle { has_asked_relay, .. } = &mut topic.state.usage
             && !*has_asked_relay
         {
-            // The unhealthy topic may only look idle because its events are queued in the relay. Find out once per idle period, by announcing its
-            // lanes. The relay then asks the sink for the lane of any queued event, and that call marks the topic as used.
+            // The unhealthy topic may only look idle because its events are queued in the relay.
+            // Find out once per idle period, by announcing its lanes. The relay then
+            // asks the sink for the lane of any queued event, and that call marks the topic as
+            // used.
             *has_asked_relay = true;
             self.report(topic.lane_announcements());
         }
     }
 
-    /// Whether most of the producers' topics are retired, so that new producers would be worthwhile. librdkafka keeps every topic that
-    /// it has used, refreshes its metadata, and includes it in the statistics.
+    /// Whether most of the producers' topics are retired, so that new producers would be
+    /// worthwhile. librdkafka keeps every topic that it has used, refreshes its metadata, and
+    /// includes it in the statistics.
     pub fn needs_new_producers(&self, active_topics: usize) -> bool {
         self.retired_in_producers.len() >= active_topics.max(MIN_TOPICS_TO_RELEASE)
     }
@@ -100,29 +112,35 @@ impl TopicMonitor {
         self.retired_in_producers.clear();
     }
 
-    /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `NeedsLookup` or `Unknown`.
+    /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `NeedsLookup`
+    /// or `Unknown`.
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
         topic.state.tracker.enter_gate(gate, now);
-        // Nothing is in flight, so reset the timers that measure each partition's wait for an acknowledgement.
+        // Nothing is in flight, so reset the timers that measure each partition's wait for an
+        // acknowledgement.
         topic.state.tracker.clear_in_flight();
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // If an event for this topic still waits in the relay, the relay must offer it to the sink, because only an event ends the
-        // retirement. The relay offers events by itself in lanes that were accepting them. That covers all lanes of a healthy topic, whose
+        // If an event for this topic still waits in the relay, the relay must offer it to the sink,
+        // because only an event ends the retirement. The relay offers events by itself in
+        // lanes that were accepting them. That covers all lanes of a healthy topic, whose
         // gate is now `NeedsLookup`. The lanes of any other topic must be announced.
         let were_all_lanes_open = gate == Gate::NeedsLookup;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };
-        // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.
+        // The sink may just have declined an event because the topic is no longer open.
+        // `Report::Room` makes the relay offer it again.
         reports.push(Report::Room);
-        // Lift the topic's block, if it has one. The resulting `Report::Unblocked` makes the relay retry the topic's parked events.
+        // Lift the topic's block, if it has one. The resulting `Report::Unblocked` makes the relay
+        // retry the topic's parked events.
         reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));
         self.report(reports);
     }
 
-    /// Requests new producers with the reason `Planned`, which means that nothing has failed. Does nothing if a request is already pending,
-    /// because its reason, such as a failed delivery, would be overwritten.
+    /// Requests new producers with the reason `Planned`, which means that nothing has failed. Does
+    /// nothing if a request is already pending, because its reason, such as a failed delivery,
+    /// would be overwritten.
     fn plan_replacement(&mut self) {
         if self.health.replacement().is_none() {
             self.health.request_replacement(Replacement::Planned);

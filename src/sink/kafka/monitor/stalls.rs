@@ -1,4 +1,5 @@
-//! Detects stalled partitions for the monitor, reports the cause, and reopens those that have recovered.
+//! Detects stalled partitions for the monitor, reports the cause, and reopens those that have
+//! recovered.
 //!
 //! The shell samples every topic with `observe_topic`, and passes the samples to `on_observed`. The
 //! cause of a stall is determined later, by `explain_stall`, when the topic has been looked up
@@ -21,20 +22,23 @@ use crate::sink::kafka::tracker::{PartitionWait, Stall};
 /// The error code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
 
-/// A periodic sample of one topic: its total of acknowledged events, whether any are in flight, and which partitions are overdue.
+/// A periodic sample of one topic: its total of acknowledged events, whether any are in flight, and
+/// which partitions are overdue.
 #[derive(Debug)]
 pub(in crate::sink::kafka) struct TopicProgress {
     acked: u64,
     has_events_in_flight: bool,
-    /// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement. This includes those that do not count as
-    /// stalled because they only wait behind other partitions of a busy leader.
+    /// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement. This
+    /// includes those that do not count as stalled because they only wait behind other
+    /// partitions of a busy leader.
     long_waits: Vec<PartitionWait>,
 }
 
-// In these methods, `min_in_sync` is the topic's `min.insync.replicas`, and a `Replicas` is one partition's metadata.
+// In these methods, `min_in_sync` is the topic's `min.insync.replicas`, and a `Replicas` is one
+// partition's metadata.
 impl TopicMonitor {
-    /// Records that the relay's memory window is full. A silent leader's events then hold up all others, so the next sample times such a
-    /// leader out after only the socket timeout.
+    /// Records that the relay's memory window is full. A silent leader's events then hold up all
+    /// others, so the next sample times such a leader out after only the socket timeout.
     pub fn on_window_full(&mut self) {
         self.is_window_full = true;
     }
@@ -44,11 +48,13 @@ impl TopicMonitor {
         self.has_stall = false;
     }
 
-    /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
+    /// Samples one topic for [`Self::on_observed`], and records which of its leaders have
+    /// acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
         topic.tracker.observe(&topic.partition_counters, now, |wait| {
-            // This runs for each partition that has had an acknowledgement since the previous sample. `health` learns from it that the leader
-            // is alive, and how long a wait for that leader can normally be.
+            // This runs for each partition that has had an acknowledgement since the previous
+            // sample. `health` learns from it that the leader is alive, and how long a
+            // wait for that leader can normally be.
             self.health.on_served(wait.leader, wait.age, now);
         });
 
@@ -65,8 +71,9 @@ impl TopicMonitor {
         }
     }
 
-    /// Evaluates the samples of all active topics, keyed by name. Requests new producers if a stall has timed out, and unblocks the topics,
-    /// or the sink, that have made progress. `total_acked` counts the acknowledgements of the whole sink.
+    /// Evaluates the samples of all active topics, keyed by name. Requests new producers if a stall
+    /// has timed out, and unblocks the topics, or the sink, that have made progress.
+    /// `total_acked` counts the acknowledgements of the whole sink.
     pub fn on_observed(
         &mut self,
         topics: &BTreeMap<&str, TopicProgress>,
@@ -74,7 +81,8 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        // Find each topic's longest stall. A partition that only queues behind others of a busy leader is not stalled.
+        // Find each topic's longest stall. A partition that only queues behind others of a busy
+        // leader is not stalled.
         let mut stall_ages = BTreeMap::new();
         for (name, progress) in topics {
             let waits = progress.long_waits.iter();
@@ -98,10 +106,12 @@ impl TopicMonitor {
             self.health.on_window_full(now);
         }
 
-        // Lift each block whose condition is met, judging by the total of acknowledged events and by what is in flight.
+        // Lift each block whose condition is met, judging by the total of acknowledged events and
+        // by what is in flight.
         let unblocked = self.blocks.clear_if(|name, until| {
-            // A block without a topic name covers the whole sink, and must end only after a new acknowledgement. `Sending` has that effect,
-            // whereas `Idle` could end the block at once, and `Stalled` could prolong it.
+            // A block without a topic name covers the whole sink, and must end only after a new
+            // acknowledgement. `Sending` has that effect, whereas `Idle` could end the
+            // block at once, and `Stalled` could prolong it.
             let Some(name) = name else {
                 return until.is_met(total_acked, DestinationActivity::Sending);
             };
@@ -142,7 +152,8 @@ impl TopicMonitor {
             }
         }
 
-        // Report the unavailable partition with the lowest number. If all are available, their leaders are at fault.
+        // Report the unavailable partition with the lowest number. If all are available, their
+        // leaders are at fault.
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
             let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));
@@ -153,10 +164,12 @@ impl TopicMonitor {
         }
     }
 
-    /// Reports stalled partitions that have a leader and enough replicas, if the leader is silent (`Hanging`) or has served only other
-    /// partitions for too long (`Starved`). A leader that is merely throttling or busy (`Slow`) is not reported.
+    /// Reports stalled partitions that have a leader and enough replicas, if the leader is silent
+    /// (`Hanging`) or has served only other partitions for too long (`Starved`). A leader that
+    /// is merely throttling or busy (`Slow`) is not reported.
     ///
-    /// `stall` is the tracker's record from the last sample, and `stalled` has the metadata of the partitions that it lists.
+    /// `stall` is the tracker's record from the last sample, and `stalled` has the metadata of the
+    /// partitions that it lists.
     fn report_unresponsive_leaders(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -182,18 +195,20 @@ impl TopicMonitor {
         }
 
         if stall.partitions.iter().any(|id| topic.state.has_large_in_flight(*id)) {
-            // An event in flight is large enough that it may exceed a service's limit on requests. Azure Event Hubs closes the connection on such
-            // a request, and librdkafka would retry it forever, which looks like a stall. Stop sending large events to this topic for a while,
-            // and replace the producers to cancel the request.
+            // An event in flight is large enough that it may exceed a service's limit on requests.
+            // Azure Event Hubs closes the connection on such a request, and librdkafka
+            // would retry it forever, which looks like a stall. Stop sending large events to this
+            // topic for a while, and replace the producers to cancel the request.
             topic.state.size_limit.on_large_event_stalled(now);
             self.health.request_replacement(Replacement::Planned);
             return;
         }
 
-        // Prefer the producers' recent connection or authentication error, if there is one, because it names the cause.
+        // Prefer the producers' recent connection or authentication error, if there is one, because
+        // it names the cause.
         let failure = client.failure.clone().unwrap_or_else(|| no_progress_failure(topic.name));
-        // If the broker is unavailable, as opposed to rejecting the client, `Report::Stalled` opens the circuit breaker of
-        // each partition whose leader is silent.
+        // If the broker is unavailable, as opposed to rejecting the client, `Report::Stalled` opens
+        // the circuit breaker of each partition whose leader is silent.
         if failure.is_unavailability() {
             let reports = hanging_partitions.into_iter().map(|id| Report::Stalled {
                 lane: partition::lane(topic.index, id),
@@ -231,9 +246,11 @@ impl TopicMonitor {
         for replicas in partitions {
             let id = replicas.partition.cast_unsigned();
             let Some(suspended_at) = suspended_partitions.get(&id) else { continue };
-            // If the replication factor (`replicas.count`) is below `min.insync.replicas`, older brokers reject every write, whereas newer ones
-            // require only that all replicas are in sync. Only a write shows which kind this broker is, so such a partition is reopened too, but
-            // not until it has been suspended for `PROGRESS_TIMEOUT`.
+            // If the replication factor (`replicas.count`) is below `min.insync.replicas`, older
+            // brokers reject every write, whereas newer ones require only that all
+            // replicas are in sync. Only a write shows which kind this broker is, so such a
+            // partition is reopened too, but not until it has been suspended for
+            // `PROGRESS_TIMEOUT`.
             let may_try = replicas.count >= min_in_sync || now >= *suspended_at + PROGRESS_TIMEOUT;
             let required_in_sync = min_in_sync.min(replicas.count);
             if may_try && replicas.unavailability(topic.name, required_in_sync).is_none() {

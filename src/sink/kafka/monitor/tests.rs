@@ -4,7 +4,8 @@
 //! labels of the reports. `send` and `acknowledge` take a partition number. `with_partitions`
 //! starts before the first lookup, and `with_open_partitions` after it.
 //!
-//! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT` that no broker answers lookups.
+//! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT`
+//! that no broker answers lookups.
 
 mod fixture;
 mod histories;
@@ -18,7 +19,8 @@ use crate::sink::kafka::pool::ClusterState;
 
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
-    // A topic without partitions is missing. That is tolerated for 5 s, because new metadata takes time to propagate.
+    // A topic without partitions is missing. That is tolerated for 5 s, because new metadata takes
+    // time to propagate.
     let mut fixture = MonitorFixture::with_partitions(0);
     fixture.run_seconds(3);
     assert!(fixture.take_reports().is_empty());
@@ -32,7 +34,8 @@ fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
 #[test]
 fn metadata_fetched_before_a_topic_was_closed_does_not_reopen_it() {
     let mut fixture = MonitorFixture::with_partitions(1);
-    // A lookup finds the topic healthy, but before its answer is handled, a rejected write closes the topic.
+    // A lookup finds the topic healthy, but before its answer is handled, a rejected write closes
+    // the topic.
     let answer = fixture.lookup_answer();
     fixture.topic.update(|topic| {
         fixture.monitor.close(topic, Code::TopicAuthorizationFailed, fixture.now);
@@ -73,7 +76,8 @@ fn a_silent_leader_is_reported_until_it_acknowledges() {
 
 #[test]
 fn an_outage_does_not_count_as_a_leaders_silence() {
-    // The event waits through an outage of 90 s, and then for 9 s, which is just under the stall timeout.
+    // The event waits through an outage of 90 s, and then for 9 s, which is just under the stall
+    // timeout.
     let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.send(0);
     fixture.is_reachable = false;
@@ -112,7 +116,8 @@ fn partitions_that_queue_for_a_slow_leader_are_healthy() {
             fixture.send(partition);
         }
 
-        // All partitions have the same leader. It serves one of them per second in turn, so each waits far longer than the stall timeout.
+        // All partitions have the same leader. It serves one of them per second in turn, so each
+        // waits far longer than the stall timeout.
         for second in 0..300 {
             fixture.acknowledge(second % 100);
             fixture.send(second % 100);
@@ -140,8 +145,9 @@ fn a_partition_that_a_busy_leader_never_serves_is_detected() {
             fixture.run_seconds(1);
         }
 
-        // A leader at its connection limit serves some producers and refuses others. With several producers, that may be why the partition is
-        // never served, so they are replaced. With one, the stall is only reported.
+        // A leader at its connection limit serves some producers and refuses others. With several
+        // producers, that may be why the partition is never served, so they are replaced.
+        // With one, the stall is only reported.
         if has_several_producers {
             assert_eq!(fixture.replacements, [Replacement::TimedOut]);
         } else {

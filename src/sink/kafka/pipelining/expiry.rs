@@ -1,17 +1,20 @@
-//! Models how long a cluster remembers an idempotent producer, and derives limits on the age of records from that.
+//! Models how long a cluster remembers an idempotent producer, and derives limits on the age of
+//! records from that.
 //!
 //! The parent module explains how a broker that has forgotten a producer can reorder its batches.
 //! Two limits prevent that, with a wide safety margin:
 //!
 //! - A record is *old* after a quarter of the expiry. No further batch is sent behind it.
-//! - A record is *stale* after half of the expiry. The batches that are still in flight behind it are purged.
+//! - A record is *stale* after half of the expiry. The batches that are still in flight behind it
+//!   are purged.
 
 const MINUTE_MS: i64 = 60_000;
 /// The shortest expiry that allows pipelining. A shorter one leaves too little margin for clock
 /// skew, and for the check for stale batches, which runs only periodically.
 const MIN_TRUSTED_EXPIRY_MS: i64 = 20 * MINUTE_MS;
-/// A longer expiry is treated as this long when the age limits are derived. A long value cannot be relied on: it may be Kafka's default, which
-/// the sink has merely assumed, or an operator may lower the setting while the relay runs.
+/// A longer expiry is treated as this long when the age limits are derived. A long value cannot be
+/// relied on: it may be Kafka's default, which the sink has merely assumed, or an operator may
+/// lower the setting while the relay runs.
 const MAX_TRUSTED_EXPIRY_MS: i64 = 120 * MINUTE_MS;
 
 /// What the sink knows about when the cluster forgets a producer.
@@ -22,14 +25,16 @@ pub enum ProducerExpiry {
     Unknown,
     /// A producer is forgotten once the timestamp of its last record is this old.
     AfterMs(i64),
-    /// A producer can be forgotten at any time. This is assumed on Redpanda, and on any cluster that appears to have lost a batch.
+    /// A producer can be forgotten at any time. This is assumed on Redpanda, and on any cluster
+    /// that appears to have lost a batch.
     Unpredictable,
 }
 
 impl ProducerExpiry {
     pub const KAFKA_DEFAULT: Self = Self::AfterMs(24 * 60 * MINUTE_MS);
 
-    /// Returns the shorter of two expiries, where `Unpredictable` counts as the shortest. An `Unknown` one is ignored.
+    /// Returns the shorter of two expiries, where `Unpredictable` counts as the shortest. An
+    /// `Unknown` one is ignored.
     pub fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unknown, known) | (known, Self::Unknown) => known,
@@ -53,7 +58,8 @@ impl ProducerExpiry {
         self.trusted_ms().is_none_or(|expiry_ms| age_ms > expiry_ms / 2)
     }
 
-    /// Returns the capped expiry, or `None` if it is unknown, unpredictable or too short to allow pipelining.
+    /// Returns the capped expiry, or `None` if it is unknown, unpredictable or too short to allow
+    /// pipelining.
     fn trusted_ms(self) -> Option<i64> {
         let Self::AfterMs(expiry_ms) = self else { return None };
         (expiry_ms >= MIN_TRUSTED_EXPIRY_MS).then_some(expiry_ms.min(MAX_TRUSTED_EXPIRY_MS))

@@ -1,4 +1,5 @@
-//! Tests when a partition may have several batches in flight, and which delivery reports are trusted.
+//! Tests when a partition may have several batches in flight, and which delivery reports are
+//! trusted.
 //!
 //! The parent module explains the two rules, and `expiry` defines when a record is old or stale.
 //! `ReportVerdict` lists what a report can prove.
@@ -11,15 +12,16 @@ const NOW: i64 = 1_800_000_000_000;
 /// A timestamp from three days ago.
 const OLD: i64 = NOW - 3 * 24 * 3_600_000;
 const MINUTE_MS: i64 = 60_000;
-// Kafka's default expiry is a day, but the sink relies on at most two hours of it. Records become old after a quarter of those two hours,
-// and batches stale after half.
+// Kafka's default expiry is a day, but the sink relies on at most two hours of it. Records become
+// old after a quarter of those two hours, and batches stale after half.
 const OLD_AFTER_MS: i64 = 30 * MINUTE_MS;
 const STALE_AFTER_MS: i64 = 60 * MINUTE_MS;
 /// The lane of the partition under test. Its number is arbitrary.
 const LANE: Lane = Lane(7);
 const RECORD_BYTES: usize = 100;
 const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
-/// The offset that librdkafka reports if it has only inferred a delivery from that of a later batch.
+/// The offset that librdkafka reports if it has only inferred a delivery from that of a later
+/// batch.
 const INFERRED_OFFSET: i64 = -1001;
 
 /// Drives the pipeline of one partition, whose events get consecutive IDs from 0.
@@ -37,8 +39,9 @@ impl PartitionFixture {
         fixture
     }
 
-    /// Creates a partition with Kafka's default expiry, and delivers event 0 with this timestamp. A partition's first event is always sent at
-    /// once, and later ones are held until it is delivered.
+    /// Creates a partition with Kafka's default expiry, and delivers event 0 with this timestamp. A
+    /// partition's first event is always sent at once, and later ones are held until it is
+    /// delivered.
     fn after_first_event(timestamp_ms: i64) -> Self {
         let mut fixture = Self::new(ProducerExpiry::KAFKA_DEFAULT);
         assert_eq!(fixture.submit(&[timestamp_ms]), [0]);
@@ -46,7 +49,8 @@ impl PartitionFixture {
         fixture
     }
 
-    /// Submits one event per timestamp, and returns the IDs of those that are sent immediately instead of being held.
+    /// Submits one event per timestamp, and returns the IDs of those that are sent immediately
+    /// instead of being held.
     fn submit(&mut self, timestamps: &[i64]) -> Vec<u64> {
         let mut sent = Vec::new();
         for &timestamp_ms in timestamps {
@@ -63,8 +67,9 @@ impl PartitionFixture {
         sent
     }
 
-    /// Releases the held events that may be sent now, and returns their IDs. `limit` is the capacity of one batch, and applies only while
-    /// the partition must send one batch at a time.
+    /// Releases the held events that may be sent now, and returns their IDs. `limit` is the
+    /// capacity of one batch, and applies only while the partition must send one batch at a
+    /// time.
     fn release(&mut self, limit: BatchLimit) -> Vec<u64> {
         let is_releasable = self.pipelines.releasable(NOW).next().is_some();
         let mut sent = Vec::new();
@@ -108,14 +113,16 @@ fn old_records_go_one_batch_at_a_time() {
 #[test]
 fn an_old_record_interrupts_pipelining_until_a_recent_one_is_delivered() {
     let mut partition = PartitionFixture::after_first_event(NOW);
-    // The old event 2 is still sent, because only recent records precede it. The events behind it are held.
+    // The old event 2 is still sent, because only recent records precede it. The events behind it
+    // are held.
     assert_eq!(partition.submit(&[NOW, OLD, NOW, NOW, NOW]), [1, 2]);
     partition.deliver(&[1, 2]);
     assert_eq!(partition.release(BatchLimit::ONE_RECORD), [3]);
     partition.deliver(&[3]);
 
     assert!(partition.submit(&[NOW]).is_empty(), "it would overtake held events");
-    // The recent event 3 is delivered, so several batches are allowed again, and the limit no longer applies.
+    // The recent event 3 is delivered, so several batches are allowed again, and the limit no
+    // longer applies.
     assert_eq!(partition.release(BatchLimit::ONE_RECORD), [4, 5, 6]);
     assert_eq!(partition.submit(&[NOW]), [7]);
 }
@@ -136,7 +143,8 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
         let mut partition = PartitionFixture::after_first_event(NOW);
         partition.submit(&[NOW; 2]);
         assert_eq!(partition.report(1, offset), NoOffset);
-        // Event 2 is reported with the real offset 1, but event 1 before it is not known to be delivered.
+        // Event 2 is reported with the real offset 1, but event 1 before it is not known to be
+        // delivered.
         assert_eq!(partition.report(2, 1), BehindUndelivered);
     }
 }
@@ -176,7 +184,8 @@ fn a_shorter_expiry_lowers_both_age_limits() {
     assert!(partition.pipelines.has_stale_batches(NOW + 21 * MINUTE_MS));
 }
 
-/// The strictest known expiry is kept, so a short or unpredictable one is never replaced by a longer one.
+/// The strictest known expiry is kept, so a short or unpredictable one is never replaced by a
+/// longer one.
 #[test]
 fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
     for (expiry, released_afterwards) in [
@@ -199,8 +208,8 @@ fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
 
 #[test]
 fn an_inferred_delivery_makes_the_expiry_unpredictable_unless_the_offsets_add_up() {
-    // If the inferred events 1 and 2 were really written, event 3 has offset 3. Any other offset suggests that they were lost, because the
-    // broker forgot the producer early.
+    // If the inferred events 1 and 2 were really written, event 3 has offset 3. Any other offset
+    // suggests that they were lost, because the broker forgot the producer early.
     for (next_offset, expiry) in [
         (1, ProducerExpiry::Unpredictable),
         (3, ProducerExpiry::KAFKA_DEFAULT),

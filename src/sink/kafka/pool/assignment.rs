@@ -1,18 +1,22 @@
-//! Assigns each partition to one producer of the Kafka sink's pool, and tracks the load on each connection.
+//! Assigns each partition to one producer of the Kafka sink's pool, and tracks the load on each
+//! connection.
 //!
-//! A partition keeps its producer, which preserves its order. The pool starts a new assignment whenever its producers
-//! change. A producer is identified by its index in the pool, a partition by its lane, and a leader by its broker ID.
+//! A partition keeps its producer, which preserves its order. The pool starts a new assignment
+//! whenever its producers change. A producer is identified by its index in the pool, a partition by
+//! its lane, and a leader by its broker ID.
 
 use foldhash::HashMap;
 
 use crate::sink::Lane;
 use crate::sink::kafka::partition;
 
-/// Limits how widely topics are spread over the producers. Every topic may use one producer, and each further one counts towards this
-/// limit, which all topics share. For example, a topic whose partitions use three producers counts as two.
+/// Limits how widely topics are spread over the producers. Every topic may use one producer, and
+/// each further one counts towards this limit, which all topics share. For example, a topic whose
+/// partitions use three producers counts as two.
 ///
-/// This bounds memory, because a producer keeps statistics and state for every partition of each topic that it has written to. Extra
-/// producers go to the topics that send first, which tend to be the busiest.
+/// This bounds memory, because a producer keeps statistics and state for every partition of each
+/// topic that it has written to. Extra producers go to the topics that send first, which tend to be
+/// the busiest.
 pub(super) const MAX_EXTRA_TOPIC_PRODUCERS: usize = 256;
 
 #[derive(Debug)]
@@ -50,8 +54,8 @@ struct ConnectionLoad {
 }
 
 impl ConnectionLoad {
-    /// Estimates how many requests the events in flight need. A partition counts for at most one, because its requests cannot be spread
-    /// over more producers.
+    /// Estimates how many requests the events in flight need. A partition counts for at most one,
+    /// because its requests cannot be spread over more producers.
     fn needed_requests(&self, merged_request_bytes: Option<usize>) -> usize {
         match merged_request_bytes {
             Some(limit) => self.bytes_in_flight.div_ceil(limit).min(self.busy),
@@ -81,15 +85,17 @@ impl Assignment {
         self.events_in_flight
     }
 
-    /// Returns how many requests the events in flight need on the busiest connection. `merged_request_bytes` is the capacity of a merged
-    /// request, or `None` if each partition needs its own request.
+    /// Returns how many requests the events in flight need on the busiest connection.
+    /// `merged_request_bytes` is the capacity of a merged request, or `None` if each partition
+    /// needs its own request.
     pub(super) fn max_needed_requests(&self, merged_request_bytes: Option<usize>) -> usize {
         let needed = self.connections.values().map(|it| it.needed_requests(merged_request_bytes));
         needed.max().unwrap_or_default()
     }
 
-    /// Returns the partition's producer, and assigns one at the first call. If the leader has changed, the partition keeps its
-    /// producer, and its load moves to that producer's connection to the new leader.
+    /// Returns the partition's producer, and assigns one at the first call. If the leader has
+    /// changed, the partition keeps its producer, and its load moves to that producer's
+    /// connection to the new leader.
     pub(super) fn producer_for(&mut self, lane: Lane, leader: i32) -> usize {
         let Some(known) = self.partitions.get_mut(&lane) else { return self.assign(lane, leader) };
         if known.leader != leader {
@@ -122,7 +128,8 @@ impl Assignment {
         let candidates = (0..self.size)
             .filter(|producer| may_add_producer || topic_producers.contains(producer));
 
-        // The least loaded connection wins. On a tie, a producer that already has the topic is preferred.
+        // The least loaded connection wins. On a tie, a producer that already has the topic is
+        // preferred.
         let least_loaded = candidates.min_by_key(|producer| {
             let connection = self.connections.get(&(leader, *producer));
             let assigned_partitions = connection.map_or(0, |load| load.assigned);
@@ -163,7 +170,8 @@ impl Assignment {
             return;
         }
 
-        // The event's own size is not kept, so the partition's mean stands in for it. The last event takes all remaining bytes.
+        // The event's own size is not kept, so the partition's mean stands in for it. The last
+        // event takes all remaining bytes.
         let bytes = partition.bytes_in_flight / partition.events_in_flight;
         let connection =
             self.connections.entry((partition.leader, partition.producer)).or_default();

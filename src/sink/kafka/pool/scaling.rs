@@ -1,8 +1,9 @@
 //! Chooses the number of producers in a Kafka sink's pool, which is its *size*.
 //!
-//! A producer allows only `MAX_IN_FLIGHT` requests per broker connection. Further requests queue in librdkafka, and more producers shorten
-//! that queue. With merged requests, the *needed* requests follow from the bytes in flight, so only a large backlog queues. Without them,
-//! each partition with events in flight needs a request of its own.
+//! A producer allows only `MAX_IN_FLIGHT` requests per broker connection. Further requests queue in
+//! librdkafka, and more producers shorten that queue. With merged requests, the *needed* requests
+//! follow from the bytes in flight, so only a large backlog queues. Without them, each partition
+//! with events in flight needs a request of its own.
 //!
 //! The size doubles while requests queue, returns to its old value if that did not help, and halves
 //! when the pool is idle. The load is measured in consecutive *periods*, and a decision is made at
@@ -29,38 +30,46 @@ use crate::sink::kafka::MAX_IN_FLIGHT;
 
 /// How often a producer emits its statistics, which show whether a broker throttles it.
 pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum length of a period. A period also lasts at least twice the latency that the previous one measured.
+/// The minimum length of a period. A period also lasts at least twice the latency that the previous
+/// one measured.
 const MIN_PERIOD: Duration = Duration::from_millis(700);
-/// A period is *saturated* if, for at least this fraction of it, some connection needs more than the `MAX_IN_FLIGHT` requests that it
-/// allows. Requests then queue in the client.
+/// A period is *saturated* if, for at least this fraction of it, some connection needs more than
+/// the `MAX_IN_FLIGHT` requests that it allows. Requests then queue in the client.
 const MIN_SATURATED_FRACTION: f64 = 0.75;
-/// One producer is enough below this latency. More would save little time, and cost the broker more requests.
+/// One producer is enough below this latency. More would save little time, and cost the broker more
+/// requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
-/// With more topics in use than this, the pool is kept at its minimum size. Every producer keeps statistics for each of its topics, so more
-/// producers would cost too much memory.
+/// With more topics in use than this, the pool is kept at its minimum size. Every producer keeps
+/// statistics for each of its topics, so more producers would cost too much memory.
 pub(super) const MAX_TOPICS_TO_GROW: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
-/// The pool is idle if its busiest connection needs fewer requests than this on average. Half as many producers could serve that load.
+/// The pool is idle if its busiest connection needs fewer requests than this on average. Half as
+/// many producers could serve that load.
 const IDLE_BELOW_NEEDED_REQUESTS: f64 = 2.0;
 /// How long the pool must be idle before it is halved.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to back off before the next resize, after one that failed or did not help.
 const RESIZE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
-/// Growth is normally judged by the latency and the rate of events. From this latency on, it is judged by the rate of completed batches
-/// instead, because the normal measures would mislead. Before the resize, the queue is still building up, so the latency is understated.
-/// After the resize, the backlog that arose while sending was stopped inflates both the latency and the rate of events.
+/// Growth is normally judged by the latency and the rate of events. From this latency on, it is
+/// judged by the rate of completed batches instead, because the normal measures would mislead.
+/// Before the resize, the queue is still building up, so the latency is understated.
+/// After the resize, the backlog that arose while sending was stopped inflates both the latency and
+/// the rate of events.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
-/// Caps the measured latency, and thereby the length of a period and the delay before new producers are measured.
+/// Caps the measured latency, and thereby the length of a period and the delay before new producers
+/// are measured.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sink::kafka) enum ClusterState {
     Healthy,
-    /// A broker is enforcing a quota. All producers share that quota, so adding more would not help.
+    /// A broker is enforcing a quota. All producers share that quota, so adding more would not
+    /// help.
     Throttled,
-    /// A broker is unreachable, or a partition's acknowledgement is overdue by more than the queue of requests explains.
+    /// A broker is unreachable, or a partition's acknowledgement is overdue by more than the queue
+    /// of requests explains.
     Degraded,
 }
 
@@ -83,12 +92,14 @@ struct Measurement {
 #[derive(Clone, Copy, Debug)]
 enum ScalingState {
     Steady,
-    /// The pool is growing from `from` producers. The growth is undone unless the next period is better than `baseline`.
+    /// The pool is growing from `from` producers. The growth is undone unless the next period is
+    /// better than `baseline`.
     EvaluatingGrowth {
         from: usize,
         baseline: Measurement,
     },
-    /// The pool is returning to this size, because its growth did not help or a broker began to throttle.
+    /// The pool is returning to this size, because its growth did not help or a broker began to
+    /// throttle.
     Shrinking(usize),
 }
 
@@ -104,12 +115,15 @@ pub(super) struct Scaling {
     previous_period: Option<Measurement>,
     /// The mean time from send to acknowledgement in the previous period, capped at `MAX_LATENCY`.
     latency: Duration,
-    /// The number of requests that the busiest connection needs, and the number of events in flight, at the last sample. Both are
-    /// assumed to stay constant from `sampled_at` until the next sample.
+    /// The number of requests that the busiest connection needs, and the number of events in
+    /// flight, at the last sample. Both are assumed to stay constant from `sampled_at` until
+    /// the next sample.
     sample: (usize, usize),
-    /// When the last sample was taken. While new producers warm up, it is the future time at which measuring resumes.
+    /// When the last sample was taken. While new producers warm up, it is the future time at which
+    /// measuring resumes.
     sampled_at: Instant,
-    /// The last time that there was no reason to grow, because requests did not queue or the cluster was not healthy.
+    /// The last time that there was no reason to grow, because requests did not queue or the
+    /// cluster was not healthy.
     unsaturated_at: Instant,
     /// The last time that the pool was not idle.
     busy_at: Instant,
@@ -137,7 +151,8 @@ impl Measurement {
         self.batches / self.seconds
     }
 
-    /// Returns the measurement with the lower latency or, if both latencies are high, with the higher rate of batches.
+    /// Returns the measurement with the lower latency or, if both latencies are high, with the
+    /// higher rate of batches.
     fn best(self, other: Self) -> Self {
         let is_best = if self.has_high_latency() && other.has_high_latency() {
             self.batch_rate() > other.batch_rate()
@@ -149,8 +164,9 @@ impl Measurement {
 
     /// Whether this period has improved enough on `other` to justify the pool's growth.
     fn is_better_than(self, other: Self) -> bool {
-        // At a high latency, compare the rates of batches, but only if requests still queue. Otherwise the producers have spare capacity,
-        // so their rate shows how much there was to send, and not how much they could send.
+        // At a high latency, compare the rates of batches, but only if requests still queue.
+        // Otherwise the producers have spare capacity, so their rate shows how much there
+        // was to send, and not how much they could send.
         if other.has_high_latency() && self.is_saturated() {
             return self.batch_rate() > other.batch_rate() * MIN_GAIN;
         }
@@ -193,8 +209,9 @@ impl Scaling {
         self.merged_request_bytes = bytes;
     }
 
-    /// Adds the time since the last sample to the current period, and takes a new sample. `acknowledged` has the lane of each
-    /// event that was acknowledged meanwhile. `assignment` knows each partition's producer and its events in flight.
+    /// Adds the time since the last sample to the current period, and takes a new sample.
+    /// `acknowledged` has the lane of each event that was acknowledged meanwhile. `assignment`
+    /// knows each partition's producer and its events in flight.
     pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
         let (needed_requests, in_flight) = self.sample;
         self.sample =
@@ -212,11 +229,13 @@ impl Scaling {
         period.needed_request_seconds += seconds * needed_requests as f64;
         period.in_flight_event_seconds += seconds * in_flight as f64;
         period.acknowledged_events += acknowledged.len() as f64;
-        // A batch has the events of one partition, which are reported together, so each run of equal lanes is one batch.
+        // A batch has the events of one partition, which are reported together, so each run of
+        // equal lanes is one batch.
         period.batches += acknowledged.chunk_by(|left, right| left == right).count() as f64;
     }
 
-    /// Returns the size that a pool of `size` producers should change to now, or `None` if it should keep its size.
+    /// Returns the size that a pool of `size` producers should change to now, or `None` if it
+    /// should keep its size.
     pub(super) fn decide(
         &mut self,
         size: usize,
@@ -233,7 +252,8 @@ impl Scaling {
         }
 
         let doubled = (size * 2).min(self.max_size);
-        // Tests can force a resize at a fixed interval, which cycles through 1, 2, 4 and 8 producers. `busy_at` then serves as its timer.
+        // Tests can force a resize at a fixed interval, which cycles through 1, 2, 4 and 8
+        // producers. `busy_at` then serves as its timer.
         if let Some(interval) = sabotage::resize_interval() {
             if now < self.busy_at + interval {
                 return None;
@@ -243,12 +263,14 @@ impl Scaling {
         }
 
         let period = self.end_period_if_due(size, now)?;
-        // Return to the minimum size if there are too many topics, or if the pool is below that size. The latter happens after a failure,
-        // when the pool restarts with a single producer.
+        // Return to the minimum size if there are too many topics, or if the pool is below that
+        // size. The latter happens after a failure, when the pool restarts with a single
+        // producer.
         if size < self.min_size || active_topics > MAX_TOPICS_TO_GROW {
             self.state = ScalingState::Steady;
-            // A resize tests its new producers by connecting them to the leaders of the topics in use. Without such a topic, it could not
-            // show that the brokers accept more connections, so wait for one.
+            // A resize tests its new producers by connecting them to the leaders of the topics in
+            // use. Without such a topic, it could not show that the brokers accept more
+            // connections, so wait for one.
             let may_resize = active_topics > 0 && now >= self.retry_at;
             if may_resize && size != self.min_size {
                 return Some(self.min_size);
@@ -256,8 +278,9 @@ impl Scaling {
             return None;
         }
 
-        // If the pool grows now, the better of the last two periods is what it must beat. Compared with a single bad period, a load spike that
-        // ends by itself would look like a gain from the growth.
+        // If the pool grows now, the better of the last two periods is what it must beat. Compared
+        // with a single bad period, a load spike that ends by itself would look like a gain
+        // from the growth.
         let previous = self.previous_period.replace(period);
         let baseline = previous.map_or(period, |it| it.best(period));
 
@@ -280,8 +303,9 @@ impl Scaling {
         if now < self.retry_at {
             None
         } else if doubled > size && now > self.unsaturated_at + STATISTICS_INTERVAL {
-            // Requests have queued for a whole statistics interval. If a quota were the cause, the statistics would by now have shown the
-            // throttling, so more producers may help.
+            // Requests have queued for a whole statistics interval. If a quota were the cause, the
+            // statistics would by now have shown the throttling, so more producers may
+            // help.
             self.state = ScalingState::EvaluatingGrowth { from: size, baseline };
             Some(doubled)
         } else {
@@ -300,7 +324,8 @@ impl Scaling {
             && now >= self.retry_at
     }
 
-    /// Ends and returns the current period if it has lasted long enough, and notes whether it was saturated or idle.
+    /// Ends and returns the current period if it has lasted long enough, and notes whether it was
+    /// saturated or idle.
     fn end_period_if_due(&mut self, size: usize, now: Instant) -> Option<Measurement> {
         if self.current_period.seconds < MIN_PERIOD.max(self.latency * 2).as_secs_f64() {
             return None;
@@ -318,7 +343,8 @@ impl Scaling {
         Some(period)
     }
 
-    /// Whether the resize under way is still wanted. Throttling cancels only growth, because more producers would share the same quota.
+    /// Whether the resize under way is still wanted. Throttling cancels only growth, because more
+    /// producers would share the same quota.
     pub(super) fn may_continue(&self, cluster: ClusterState) -> bool {
         match cluster {
             ClusterState::Healthy => true,
@@ -332,18 +358,21 @@ impl Scaling {
         self.latency
     }
 
-    /// Discards the measurements of the old producers, and begins the warm-up of the new ones. At first, these have only one event in flight per
-    /// partition, so measuring them at once would understate their capacity.
+    /// Discards the measurements of the old producers, and begins the warm-up of the new ones. At
+    /// first, these have only one event in flight per partition, so measuring them at once
+    /// would understate their capacity.
     pub(super) fn on_created(&mut self, now: Instant) {
         self.current_period = Measurement::default();
         self.previous_period = None;
         self.busy_at = now;
-        // The warm-up lasts two round trips at the last measured latency, and at least half of the shortest period.
+        // The warm-up lasts two round trips at the last measured latency, and at least half of the
+        // shortest period.
         self.sampled_at = now + (MIN_PERIOD / 2).max(self.latency * 2);
     }
 
-    /// Records that all producers are being closed outside a resize, for example after a failure, and that `size` new ones will follow. If that
-    /// undoes the growth that is being evaluated, the evaluation ends.
+    /// Records that all producers are being closed outside a resize, for example after a failure,
+    /// and that `size` new ones will follow. If that undoes the growth that is being evaluated,
+    /// the evaluation ends.
     pub(super) fn on_replaced(&mut self, size: usize) {
         if matches!(self.state, ScalingState::EvaluatingGrowth { from, .. } if from >= size) {
             self.state = ScalingState::Steady;
@@ -358,7 +387,8 @@ impl Scaling {
         self.back_off(now);
     }
 
-    /// Delays the next resize with exponential backoff, which starts over after a long time without a failed resize.
+    /// Delays the next resize with exponential backoff, which starts over after a long time without
+    /// a failed resize.
     fn back_off(&mut self, now: Instant) {
         let earlier_failures =
             if now > self.retry_at + RESIZE_BACKOFF.longest { 0 } else { self.failed_resizes };

@@ -1,4 +1,5 @@
-//! Tests the producer pool's invariants under random histories, and the sizes that it chooses under simulated load.
+//! Tests the producer pool's invariants under random histories, and the sizes that it chooses under
+//! simulated load.
 //!
 //! The model ignores `Command::WithdrawStalled`.
 //!
@@ -39,12 +40,14 @@ const MERGED_REQUEST_BYTES: Option<usize> = Some(1_000_000);
 /// An idle pool halves once per idle timeout. This is 3.1 such timeouts, at 100 ticks per second.
 const TICKS_TO_HALVE_THREE_TIMES: u64 = IDLE_TIMEOUT.as_secs() * 310;
 
-/// Models a broker that completes one request per producer in each tick, so that growth always helps.
+/// Models a broker that completes one request per producer in each tick, so that growth always
+/// helps.
 fn linear_capacity(pool_size: usize) -> usize {
     pool_size
 }
 
-/// Simulates the sink's driver, the relay and a broker around a real pool, and asserts the pool's invariants.
+/// Simulates the sink's driver, the relay and a broker around a real pool, and asserts the pool's
+/// invariants.
 struct Model {
     pool: Pool,
     now: Instant,
@@ -125,7 +128,8 @@ impl Model {
         }
     }
 
-    /// Advances the clock by `millis`, acknowledges up to `acknowledged` events, and carries out the pool's next action.
+    /// Advances the clock by `millis`, acknowledges up to `acknowledged` events, and carries out
+    /// the pool's next action.
     fn step(&mut self, millis: u64, acknowledged: usize) {
         self.now += Duration::from_millis(millis);
         let lanes = Vec::from_iter(self.in_flight.drain(..acknowledged.min(self.in_flight.len())));
@@ -186,8 +190,9 @@ impl Model {
         }
     }
 
-    /// Runs for `ticks` of 10 ms, and keeps one event in flight on each of `partitions` partitions, which must be at most 64.
-    /// `capacity` maps the pool's size to the number of requests that the broker completes per tick.
+    /// Runs for `ticks` of 10 ms, and keeps one event in flight on each of `partitions` partitions,
+    /// which must be at most 64. `capacity` maps the pool's size to the number of requests that
+    /// the broker completes per tick.
     fn run_load(&mut self, ticks: u64, partitions: u32, capacity: fn(usize) -> usize) -> &mut Self {
         for _ in 0..ticks {
             self.take_reports();
@@ -209,8 +214,8 @@ impl Model {
         self
     }
 
-    /// Applies one entry of a random history. `kind`, which is below 20, selects what happens, and the width of each arm is
-    /// its weight. `value`, which is below 60, supplies the parameter.
+    /// Applies one entry of a random history. `kind`, which is below 20, selects what happens, and
+    /// the width of each arm is its weight. `value`, which is below 60, supplies the parameter.
     fn apply_random_input(&mut self, kind: u8, value: u8) {
         let coin_flip = usize::from(value % 2);
         match kind {
@@ -228,7 +233,8 @@ impl Model {
             }
             // New producers can connect in about two cases out of three.
             3 => self.can_connect = value > 20,
-            // librdkafka's queue is full, so the pool declines events until its next `Action::Resume`.
+            // librdkafka's queue is full, so the pool declines events until its next
+            // `Action::Resume`.
             4 => self.pool.on_queue_full(),
             // Up to three minutes pass, and up to 100 events are acknowledged.
             5 => self.step(u64::from(value) * 3000, 100),
@@ -236,7 +242,8 @@ impl Model {
             6 | 7 => self.step(u64::from(value) * 20, 0),
             // Some events are acknowledged within a millisecond.
             8 | 9 => self.step(1, value.into()),
-            // One event is sent. Its leader is broker 0 or 1, so that a partition's leader sometimes changes.
+            // One event is sent. Its leader is broker 0 or 1, so that a partition's leader
+            // sometimes changes.
             10 | 11 => {
                 let partition = u32::from(value);
                 let leader = i32::from(kind % 2);
@@ -310,7 +317,8 @@ proptest! {
     }
 }
 
-/// A producer keeps state for each topic that it writes to, so spreading every topic over all producers would cost too much memory.
+/// A producer keeps state for each topic that it writes to, so spreading every topic over all
+/// producers would cost too much memory.
 #[test]
 fn only_a_limited_number_of_topics_get_extra_producers() {
     let mut assignment = Assignment::new(8);
@@ -321,7 +329,8 @@ fn only_a_limited_number_of_topics_get_extra_producers() {
             topic_producer_pairs.insert((topic, producer));
         }
     }
-    // Every topic uses one producer, and the constant limits the further producers of all topics together.
+    // Every topic uses one producer, and the constant limits the further producers of all topics
+    // together.
     assert_eq!(topic_producer_pairs.len(), 1000 + MAX_EXTRA_TOPIC_PRODUCERS);
 }
 
@@ -330,7 +339,8 @@ fn the_pool_doubles_while_requests_queue_and_halves_when_idle() {
     let sizes = |max_size, partitions| {
         Model::with_max_size(max_size).run_load(2000, partitions, linear_capacity).sizes.clone()
     };
-    // Growth ends at the maximum size, or once no producer has more partitions than its five requests in flight.
+    // Growth ends at the maximum size, or once no producer has more partitions than its five
+    // requests in flight.
     assert_eq!(sizes(6, 60), [2, 4, 6]);
     assert_eq!(sizes(8, 20), [2, 4]);
     assert!(sizes(8, 5).is_empty());
@@ -358,7 +368,8 @@ fn many_busy_partitions_do_not_grow_a_pool_that_merges_requests() {
 #[test]
 fn a_pool_that_merges_requests_grows_for_a_backlog_and_shrinks_under_live_traffic() {
     let mut model = model_with_merged_requests();
-    // The 60 events in flight have 15 MB. Four producers are the first size at which each has at most five full requests.
+    // The 60 events in flight have 15 MB. Four producers are the first size at which each has at
+    // most five full requests.
     model.event_bytes = 250_000;
     model.run_load(2000, 60, linear_capacity);
     assert_eq!(model.sizes, [2, 4]);
@@ -399,7 +410,8 @@ fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
     assert!(grows(|size| size * 10));
 }
 
-/// Every producer costs memory per topic, so the pool gives up its growth beyond `MAX_TOPICS_TO_GROW` topics.
+/// Every producer costs memory per topic, so the pool gives up its growth beyond
+/// `MAX_TOPICS_TO_GROW` topics.
 #[test]
 fn many_topics_shrink_the_pool_to_one_producer() {
     let mut model = Model::with_max_size(4);
@@ -411,7 +423,8 @@ fn many_topics_shrink_the_pool_to_one_producer() {
 
 #[test]
 fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
-    // The broker gains nothing from more than two producers. In 100 s, the backoff allows three attempts to use four.
+    // The broker gains nothing from more than two producers. In 100 s, the backoff allows three
+    // attempts to use four.
     assert_eq!(
         Model::with_max_size(8).run_load(10_000, 60, |size| size.min(2) * 3).sizes,
         [2, 4, 2, 4, 2, 4, 2]
@@ -421,7 +434,8 @@ fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
 #[test]
 fn the_pool_does_not_grow_under_a_quota_or_in_an_outage() {
     let mut model = Model::with_max_size(8);
-    // In the outage, the broker completes no requests. Afterwards it does, but enforces a quota, and then has a partial failure.
+    // In the outage, the broker completes no requests. Afterwards it does, but enforces a quota,
+    // and then has a partial failure.
     model.run_load(1000, 60, |_| 0);
     for cluster in [ClusterState::Throttled, ClusterState::Degraded] {
         model.observed.cluster = cluster;
@@ -476,7 +490,8 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
     let mut model = model_with_min_size(3);
     model.run_load(2000, 60, linear_capacity);
     model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
-    // The pool doubles from its minimum of 3 up to its maximum of 8, and then halves back down to the minimum.
+    // The pool doubles from its minimum of 3 up to its maximum of 8, and then halves back down to
+    // the minimum.
     assert_eq!(model.sizes, [6, 8, 4, 3]);
 
     let mut model = model_with_min_size(3);

@@ -1,6 +1,8 @@
-//! Fetches a Kafka client's token from an OAuth endpoint, with the client credentials grant (RFC 6749, section 4.4).
+//! Fetches a Kafka client's token from an OAuth endpoint, with the client credentials grant (RFC
+//! 6749, section 4.4).
 //!
-//! The parent module calls this for each renewal. A failure names the endpoint without the secrets that its URL may hold.
+//! The parent module calls this for each renewal. A failure names the endpoint without the secrets
+//! that its URL may hold.
 
 use hyper::StatusCode;
 use serde::Deserialize;

@@ -22,10 +22,12 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The value of [`Step::EndProbe`] with which the broker stores and acknowledges the message.
 const PROBE_ACKNOWLEDGED: u8 = 0;
 
-/// One thing that the relay or the broker does. A step that is impossible in the current state has no effect.
+/// One thing that the relay or the broker does. A step that is impossible in the current state has
+/// no effect.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The relay adds a message with this message ID to its batch. Several deliveries can share an ID.
+    /// The relay adds a message with this message ID to its batch. Several deliveries can share an
+    /// ID.
     Enqueue(u8),
     /// The relay hands its batch to the sink.
     Seal,
@@ -35,12 +37,15 @@ enum Step {
     Withdraw,
     /// An operator requests an immediate retry.
     RetryNow,
-    /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed ones, modulo their count.
+    /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed
+    /// ones, modulo their count.
     Ack(usize),
     Nack(usize),
-    /// The broker sends a message back as unroutable. The message stays unconfirmed, and a later ack does not store it.
+    /// The broker sends a message back as unroutable. The message stays unconfirmed, and a later
+    /// ack does not store it.
     Return(usize),
-    /// The running probe is acknowledged (0), has its message rejected (1), times out (2) or has its exchange rejected (3).
+    /// The running probe is acknowledged (0), has its message rejected (1), times out (2) or has
+    /// its exchange rejected (3).
     EndProbe(u8),
     /// The broker closes the channel, and blames a message (`true`) or an exchange (`false`).
     CloseChannel(bool),
@@ -50,7 +55,8 @@ enum Step {
     Unblock,
     /// The attempt to reopen the channel or the connection succeeds (`true`) or fails (`false`).
     Recover(bool),
-    /// This many seconds pass. Without a connection, the driver instead reports that connecting is slow.
+    /// This many seconds pass. Without a connection, the driver instead reports that connecting is
+    /// slow.
     Wait(u64),
 }
 
@@ -90,9 +96,11 @@ struct Model {
     reports_taken: u64,
     batch: Vec<AmqpMessage>,
     next_id: u64,
-    /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome nor a reset.
+    /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome
+    /// nor a reset.
     unsettled: BTreeSet<DeliveryId>,
-    /// Whether the sink has refused a message, and has not yet sent `Report::Room` to let the relay continue.
+    /// Whether the sink has refused a message, and has not yet sent `Report::Room` to let the
+    /// relay continue.
     awaits_room: bool,
     acknowledged: usize,
 }
@@ -148,7 +156,8 @@ impl Model {
         }
     }
 
-    /// Applies `step` if it is one of the relay's. Otherwise returns it, so that the broker can apply it.
+    /// Applies `step` if it is one of the relay's. Otherwise returns it, so that the broker can
+    /// apply it.
     fn apply_relay_step(&mut self, step: Step) -> Option<Step> {
         match step {
             Step::Enqueue(_)
@@ -166,7 +175,8 @@ impl Model {
                     routing_key: "k".into(),
                     message_id: vec![message_number].into(),
                 };
-                // With pipelining, the numbers 0 and 1 share a lane, and so do 2 and 3. Each lane thus uses both exchanges.
+                // With pipelining, the numbers 0 and 1 share a lane, and so do 2 and 3. Each lane
+                // thus uses both exchanges.
                 let lane = if self.is_pipelined {
                     Lane(u64::from(message_number / 2))
                 } else {
@@ -210,7 +220,8 @@ impl Model {
         }
     }
 
-    /// Applies `step` to the broker. Returns the event that the sink sees, or `None` if the step is impossible now.
+    /// Applies `step` to the broker. Returns the event that the sink sees, or `None` if the step is
+    /// impossible now.
     fn apply_broker_step(&mut self, step: Step) -> Option<BrokerEvent> {
         let failure = || Failure::transient("injected");
         let count = self.published.len();
@@ -301,11 +312,13 @@ impl Model {
     fn assert_may_publish(&self, id: DeliveryId) {
         assert_eq!(self.link, Link::Up);
         assert!(self.unsettled.contains(&id), "{id:?} is published after its reset");
-        // A reset that the relay has not taken yet would make it send earlier events again, behind this message.
+        // A reset that the relay has not taken yet would make it send earlier events again, behind
+        // this message.
         assert!(!self.mailbox.iter().any(|it| matches!(it, Report::Reset(_))), "before a reset");
         let in_flight = Vec::from_iter(self.published.iter().map(|it| it.id).chain(self.probe));
         assert!(in_flight.len() < MAX_IN_FLIGHT);
-        // A message that is in flight but not in `unsettled` was withdrawn. The broker could store it after this one.
+        // A message that is in flight but not in `unsettled` was withdrawn. The broker could store
+        // it after this one.
         assert!(in_flight.iter().all(|it| self.unsettled.contains(it)), "beside a withdrawn one");
 
         // Delivery IDs grow in the order of enqueuing, so a higher one has overtaken this message.
@@ -317,7 +330,8 @@ impl Model {
         assert_ne!(probed_lane, Some(lane), "{id:?} can overtake the probe");
     }
 
-    /// Simulates the end of the shared channel: the broker forgets the probe and all unconfirmed messages.
+    /// Simulates the end of the shared channel: the broker forgets the probe and all unconfirmed
+    /// messages.
     fn close(&mut self, link: Link) {
         self.link = link;
         self.probe = None;
@@ -386,7 +400,8 @@ fn a_probe_holds_back_only_its_own_lane() {
     model.run([Step::Enqueue(0), Step::Enqueue(1), Step::Seal]);
     model.run([Step::Wait(CONFIRM_TIMEOUT.as_secs()), Step::Recover(true), Step::TakeReports]);
 
-    // The first message clears its destination, and the second becomes a probe. Only the last is in another lane.
+    // The first message clears its destination, and the second becomes a probe. Only the last is in
+    // another lane.
     model.run([0, 1, 0, 2].map(Step::Enqueue));
     model.run([Step::Seal, Step::EndProbe(PROBE_ACKNOWLEDGED)]);
     let published_lanes =
@@ -409,8 +424,8 @@ fn the_confirm_timeout_excludes_the_time_in_which_the_broker_blocks() {
 
 #[test]
 fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
-    // One of two messages is acked just before the timeout. The connection survives the second wait only if that was the
-    // older message, at index 0.
+    // One of two messages is acked just before the timeout. The connection survives the second wait
+    // only if that was the older message, at index 0.
     for (index, link) in [(0, Link::Up), (1, Link::NeedsConnection)] {
         let mut model = Model::without_pipelining();
         let wait = Step::Wait(CONFIRM_TIMEOUT.as_secs() - 1);

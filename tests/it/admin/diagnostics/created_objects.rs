@@ -1,8 +1,9 @@
 //! Tests that the tables, topics and queues that `init` and `run` create pass `pgoutbox check`.
 //!
-//! The helpers `init` and `check` run those commands. `expect_finding_and_get_fix` asserts that exactly one finding of a severity has all
-//! the given words, and `code_spans` returns the parts of a fix between backticks. The relay's role has the name of the test's database.
-//! Its Kafka sink is named `events` and has one topic per aggregate type, and its RabbitMQ sink is named `tasks`.
+//! The helpers `init` and `check` run those commands. `expect_finding_and_get_fix` asserts that
+//! exactly one finding of a severity has all the given words, and `code_spans` returns the parts of
+//! a fix between backticks. The relay's role has the name of the test's database. Its Kafka sink is
+//! named `events` and has one topic per aggregate type, and its RabbitMQ sink is named `tasks`.
 
 use serde_json::Value;
 
@@ -17,17 +18,19 @@ on_postgres!(
 );
 on_each_rabbitmq!(a_created_queue_passes_and_an_older_one_keeps_working);
 
-/// Returns the warnings and errors about sinks. The shared PostgreSQL server causes others, which do not matter here.
+/// Returns the warnings and errors about sinks. The shared PostgreSQL server causes others, which
+/// do not matter here.
 fn sink_problems(report: &CheckReport) -> Vec<String> {
     warnings_and_errors(report).into_iter().filter(|line| line.starts_with("sink")).collect()
 }
 
 async fn created_tables_pass_in_every_mode(server: Server) {
-    // These settings avoid two warnings: about slots that can retain unlimited WAL, and that the trigger of `--notify` makes
-    // PREPARE TRANSACTION fail.
+    // These settings avoid two warnings: about slots that can retain unlimited WAL, and that the
+    // trigger of `--notify` makes PREPARE TRANSACTION fail.
     let server_settings = [("max_slot_wal_keep_size", "10GB"), ("max_prepared_transactions", "0")];
     let postgres = PrivatePostgres::start(server, &server_settings).await;
-    // Each case has the source mode, which is `wal` to stream or `table` to poll, and further options for `init`.
+    // Each case has the source mode, which is `wal` to stream or `table` to poll, and further
+    // options for `init`.
     for (mode, options) in [
         ("wal", &[][..]),
         ("wal", &["--partitioned"]),
@@ -96,7 +99,8 @@ async fn check_and_a_rejection_advise_the_same_size(server: Server) {
     let database = Database::create(server, "advice").await;
     let topics = Topics::new(&kafka_brokers(), "advice");
     // The relay creates the topic with this explicit limit, so the broker rejects the large event.
-    // `with_short_waits` shortens the relay's timers, so that it parks the rejected event after 1 s.
+    // `with_short_waits` shortens the relay's timers, so that it parks the rejected event after 1
+    // s.
     let create = json!({"partitions": 1, "config": {"max.message.bytes": 1_000_000}});
     let settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.create_topics", create)
@@ -117,7 +121,8 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     let rabbit = Rabbit::create(version, "created");
     // Give the relay the permission to declare exchanges, queues and bindings.
     rabbit.allow_everything();
-    // Declare `older` as releases up to 0.6.0 did, with no argument but its type. The relay creates `newer`, without a delivery limit.
+    // Declare `older` as releases up to 0.6.0 did, with no argument but its type. The relay creates
+    // `newer`, without a delivery limit.
     rabbit.create_queue("older", QueueKind::Quorum, json!({}));
     // Each queue is bound with the pattern `#`, which matches every routing key.
     let create = json!({"queues": {"older": "#", "newer": "#"}});
@@ -138,7 +143,8 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     let report = check(&settings).await;
     report.expect_finding_and_get_fix("ok", &["bound to queues", "newer"]);
     let problems = sink_problems(&report);
-    // RabbitMQ 4 gives quorum queues a delivery limit by default, so `check` warns about the older queue there.
+    // RabbitMQ 4 gives quorum queues a delivery limit by default, so `check` warns about the older
+    // queue there.
     match version {
         RabbitVersion::Oldest => assert_eq!(problems, [""; 0]),
         RabbitVersion::Newest => {

@@ -1,8 +1,10 @@
-//! Tests that `check` warns about a slot that a promoted standby would lack, or that can get ahead of the standby.
+//! Tests that `check` warns about a slot that a promoted standby would lack, or that can get ahead
+//! of the standby.
 //!
-//! A `HealthySetup` has an outbox with one row, and settings in which `check` finds no problem. `wait_for_warning` repeats
-//! `check` until a warning has the given words, and returns its fix. `code_spans` extracts the text between backticks.
-//! The relay's slot has the name of the test's database, and its role has the password `relay`.
+//! A `HealthySetup` has an outbox with one row, and settings in which `check` finds no problem.
+//! `wait_for_warning` repeats `check` until a warning has the given words, and returns its fix.
+//! `code_spans` extracts the text between backticks. The relay's slot has the name of the test's
+//! database, and its role has the password `relay`.
 
 use std::process::Command;
 
@@ -46,7 +48,8 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
     drop(standby);
 }
 
-/// Replaces the slot with one that lacks the `failover` option, as if it had been created before PostgreSQL 17.
+/// Replaces the slot with one that lacks the `failover` option, as if it had been created before
+/// PostgreSQL 17.
 async fn recreate_slot_without_failover(healthy: &HealthySetup) {
     let sql = healthy.database.sql();
     let name = healthy.database.name();

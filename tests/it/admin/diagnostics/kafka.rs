@@ -1,12 +1,14 @@
 //! Tests that `check` reports Kafka topics and brokers that would reject or lose events.
 //!
-//! A `HealthySetup` has an outbox, the topic `order` and the sink `events`, and passes `check`. `wait_for_warning` repeats
-//! `check` until a warning has the given words, and returns its fix. The numbers in `topics.create` are the partition count
-//! and the replication factor. `database.insert` takes an aggregate type, an aggregate ID and an event number.
-//! `code_spans` returns the parts of a fix between backticks.
+//! A `HealthySetup` has an outbox, the topic `order` and the sink `events`, and passes `check`.
+//! `wait_for_warning` repeats `check` until a warning has the given words, and returns its fix. The
+//! numbers in `topics.create` are the partition count and the replication factor. `database.insert`
+//! takes an aggregate type, an aggregate ID and an event number. `code_spans` returns the parts of
+//! a fix between backticks.
 //!
-//! A `PrivateKafka` is a cluster that no other test uses at the same time. Its `sasl_brokers` enforce ACLs, and `sasl_properties` log in
-//! there as `User:relay`, who starts without permissions. `acl` runs `kafka-acls.sh`.
+//! A `PrivateKafka` is a cluster that no other test uses at the same time. Its `sasl_brokers`
+//! enforce ACLs, and `sasl_properties` log in there as `User:relay`, who starts without
+//! permissions. `acl` runs `kafka-acls.sh`.
 
 use super::*;
 use crate::support::{KafkaListener, KafkaOptions, PrivateKafka};
@@ -46,12 +48,14 @@ async fn topics_that_reject_or_lose_events_are_reported() {
     wait_for_clean_check(&healthy.settings).await;
 }
 
-/// The bootstrap address answers every metadata request, but no event could be delivered to the advertised address.
+/// The bootstrap address answers every metadata request, but no event could be delivered to the
+/// advertised address.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_advertised_address_is_reported() {
     let kafka = PrivateKafka::from_pool().await;
     let healthy = HealthySetup::new(Server::Newest).await;
-    // This listener of the cluster's only broker, whose ID is 1, advertises an address that cannot be reached.
+    // This listener of the cluster's only broker, whose ID is 1, advertises an address that cannot
+    // be reached.
     let bootstrap = kafka.brokers_of(KafkaListener::Misadvertised);
     let settings = healthy.settings.with("sinks.events.kafka.brokers", json!([bootstrap]));
     let advertised = format!("broker 1 advertises the address `{}`", kafka.misadvertised_address());
@@ -74,7 +78,8 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
     healthy: &HealthySetup,
 ) {
     let topics = Topics::new(&kafka.brokers(), "copies");
-    // `one` has a single replica. The other two topics have two, of which either too few or all must acknowledge a write.
+    // `one` has a single replica. The other two topics have two, of which either too few or all
+    // must acknowledge a write.
     topics.create("one", 1, 1, &[]).await;
     topics.create("few", 1, 2, &[("min.insync.replicas", "1")]).await;
     topics.create("all", 1, 2, &[("min.insync.replicas", "2")]).await;
@@ -99,7 +104,8 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
         assert!(fix.contains("kafka-reassign-partitions.sh"), "{fix}");
     }
 
-    // Without the `DescribeConfigs` permission, `check` only notes that it could not check the topic's settings.
+    // Without the `DescribeConfigs` permission, `check` only notes that it could not check the
+    // topic's settings.
     let allow = |operation: &str| {
         let topic = topics.name("few");
         let user = ["--add", "--allow-principal", "User:relay"];
@@ -150,8 +156,8 @@ async fn a_forbidden_topic_is_not_taken_for_a_missing_one(
     }
 }
 
-/// A metadata request for a topic can create it. If `check` did that, a mistyped name would leave behind a topic with one
-/// partition and one replica.
+/// A metadata request for a topic can create it. If `check` did that, a mistyped name would leave
+/// behind a topic with one partition and one replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn check_reports_a_missing_topic_without_auto_creating_it() {
     let properties = vec![("auto.create.topics.enable", "true".to_owned())];
@@ -173,7 +179,8 @@ async fn check_reports_a_missing_topic_without_auto_creating_it() {
     // The "look" in this message is the metadata request that `check` has made.
     assert!(!topics.exists("order"), "created by a look");
 
-    // This user cannot see that the brokers create topics automatically, so the missing topic is an error.
+    // This user cannot see that the brokers create topics automatically, so the missing topic is an
+    // error.
     let user = ["--add", "--allow-principal", "User:relay", "--operation", "Describe"];
     kafka.acl(&[&user[..], &["--topic", &missing]].concat());
     let mut settings = settings.with("sinks.events.kafka.brokers", json!([kafka.sasl_brokers()]));

@@ -1,5 +1,5 @@
-//! Tests that `init` and `check` warn about a payload column of type `oid`, which only refers to a large object, and that
-//! the printed statement converts the column to the object's content.
+//! Tests that `init` and `check` warn about a payload column of type `oid`, which only refers to a
+//! large object, and that the printed statement converts the column to the object's content.
 
 use crate::support::{Database, Relay, Server, Settings, code_spans};
 
@@ -18,12 +18,14 @@ async fn an_oid_payload_is_reported_with_its_conversion(server: Server) {
 
     let init_output = Relay::run_command_line(&settings, &format!("pgoutbox init --url {url}"));
     let warning = init_output.lines().find(|it| it.contains("large object")).expect(&init_output);
-    // `init --example`, which prints a configuration for the tables that it finds, gives the same warning.
+    // `init --example`, which prints a configuration for the tables that it finds, gives the same
+    // warning.
     let mut example = Relay::start_in_shell(&format!("pgoutbox init --example --url '{url}'"));
     example.wait_exit().await;
     assert!(example.whole_log().contains(warning));
 
-    // `check` warns too, until the column is converted. The statement for that is the warning's last text between backticks.
+    // `check` warns too, until the column is converted. The statement for that is the warning's
+    // last text between backticks.
     let check_warns = || Relay::run_command_line(&settings, "pgoutbox check").contains("`oid`");
     assert!(check_warns());
     sql.run(&code_spans(warning).pop().unwrap()).await;

@@ -1,7 +1,8 @@
-//! Tests that `check` warns about `timestamp` columns in a database whose time zone is not UTC. The application fills
-//! them with local time, but the relay reads them as UTC.
+//! Tests that `check` warns about `timestamp` columns in a database whose time zone is not UTC. The
+//! application fills them with local time, but the relay reads them as UTC.
 //!
-//! `check` runs the command. `expect_finding_and_get_fix` requires a finding of the given severity that contains all the given texts.
+//! `check` runs the command. `expect_finding_and_get_fix` requires a finding of the given severity
+//! that contains all the given texts.
 
 use super::*;
 
@@ -22,7 +23,8 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
     let name = database.name();
     sql.run(CREATE_OUTBOX).await;
     sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
-    // The relay's role, which has the database's name, uses UTC. `check` must still find the time zone that the application uses.
+    // The relay's role, which has the database's name, uses UTC. `check` must still find the time
+    // zone that the application uses.
     sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
 
     let with_retention = |retention| {
@@ -36,7 +38,8 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
         &[WARNING, "`created_at`", "`retention`", "`resend`"],
     );
 
-    // Retention now uses another column, so each column gets a warning that names the feature that reads it.
+    // Retention now uses another column, so each column gets a warning that names the feature that
+    // reads it.
     let settings = with_retention(json!({"keep": "6h", "column": "Written"}));
     let report = check(&settings).await;
     for (column, feature) in [("`created_at`", "`resend`"), ("`Written`", "`retention`")] {
@@ -51,7 +54,8 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
 }
 
 async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server) {
-    // London's offset from UTC is zero only in winter, so it needs a warning in any season. Reykjavik's is always zero, and needs none.
+    // London's offset from UTC is zero only in winter, so it needs a warning in any season.
+    // Reykjavik's is always zero, and needs none.
     let postgres = PrivatePostgres::start(server, &[("timezone", "Europe/London")]).await;
     let database = Database::create_on(&postgres.cluster(), "server_zone").await;
     let sql = database.sql();

@@ -1,16 +1,20 @@
-//! Tests that fixes use the provider's own commands on a cloud service, or under Patroni or CloudNativePG.
+//! Tests that fixes use the provider's own commands on a cloud service, or under Patroni or
+//! CloudNativePG.
 //!
-//! pgoutbox recognizes a provider by its characteristic settings and roles, which these tests add to an ordinary server.
+//! pgoutbox recognizes a provider by its characteristic settings and roles, which these tests add
+//! to an ordinary server.
 //!
-//! The helpers `init` and `check` run those commands. `wait_for_warning` repeats `check` until a warning has all the given words, and
-//! returns its fix. The relay's role has the name of the test's database. `postgres.stop` takes the shutdown mode of `pg_ctl`.
+//! The helpers `init` and `check` run those commands. `wait_for_warning` repeats `check` until a
+//! warning has all the given words, and returns its fix. The relay's role has the name of the
+//! test's database. `postgres.stop` takes the shutdown mode of `pg_ctl`.
 
 use super::*;
 
 on_each_postgres!(patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover);
 
-/// Each entry has the role that identifies a cloud, a part of its fix for `wal_level`, and a part of its fix for
-/// `max_slot_wal_keep_size`. The advised size is 100 GB, which most clouds take as 102400 MB.
+/// Each entry has the role that identifies a cloud, a part of its fix for `wal_level`, and a part
+/// of its fix for `max_slot_wal_keep_size`. The advised size is 100 GB, which most clouds take as
+/// 102400 MB.
 const CLOUDS: [(&str, &str, &str); 7] = [
     (
         "rds_superuser",
@@ -44,7 +48,8 @@ const CLOUDS: [(&str, &str, &str); 7] = [
 /// None of these clouds gives its users a superuser, so a fix cannot use `ALTER SYSTEM`.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_cloud_has_its_own_way_to_change_a_setting() {
-    // The server has the settings of all clouds, so the role that exists decides which cloud is detected.
+    // The server has the settings of all clouds, so the role that exists decides which cloud is
+    // detected.
     let server_settings = [
         ("rds.logical_replication", "0"),
         ("cloudsql.logical_decoding", "off"),
@@ -94,7 +99,8 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
     .await;
     drop(relay);
 
-    // `check` gives each cloud's fixes for unlimited slot WAL and for the missing replication privilege.
+    // `check` gives each cloud's fixes for unlimited slot WAL and for the missing replication
+    // privilege.
     sql.run(&format!("DROP ROLE rds_superuser; ALTER ROLE {name} NOREPLICATION")).await;
     for (role, _, keep_size_fix) in CLOUDS {
         sql.run(&format!("CREATE ROLE {role}")).await;
@@ -139,7 +145,8 @@ async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: S
     let slot = format!("slot `{}`", healthy.database.name());
 
     let fix = wait_for_warning(&healthy.settings, &[&slot, "Patroni"]).await;
-    // From version 17, PostgreSQL synchronizes slots itself. Before that, Patroni must copy the slot to the standby.
+    // From version 17, PostgreSQL synchronizes slots itself. Before that, Patroni must copy the
+    // slot to the standby.
     let edit = match server.major() {
         ..17 => format!("-s slots.{}.type=logical ", healthy.database.name()),
         _ => "--pg sync_replication_slots=on ".to_owned(),
@@ -185,7 +192,8 @@ async fn a_server_that_rejects_wal_statistics_is_still_checked_and_monitored() {
     let relay = Relay::streaming(&settings).await;
     wait_for_report_without_wal_files(&relay, "listing WAL files").await;
 
-    // If the server denies the function to a role that has `pg_monitor`, granting that again would not help.
+    // If the server denies the function to a role that has `pg_monitor`, granting that again would
+    // not help.
     healthy.database.sql().run("REVOKE ALL ON FUNCTION pg_ls_waldir() FROM public").await;
     wait_for_report_without_wal_files(&relay, "this server does not provide them").await;
 }

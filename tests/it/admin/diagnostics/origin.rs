@@ -1,7 +1,8 @@
-//! Tests that `check` warns about `origin: none` when the relay polls (`mode: table`). The setting filters the WAL stream
-//! by replication origin, so it has no effect on polling.
+//! Tests that `check` warns about `origin: none` when the relay polls (`mode: table`). The setting
+//! filters the WAL stream by replication origin, so it has no effect on polling.
 //!
-//! The helpers `init` and `check` run the pgoutbox commands of those names. A report's methods select its findings by severity.
+//! The helpers `init` and `check` run the pgoutbox commands of those names. A report's methods
+//! select its findings by severity.
 
 use super::*;
 
@@ -14,7 +15,8 @@ async fn an_origin_filter_is_a_warning_only_when_polling() {
 
     let filtered = polling.with("source.postgres.origin", "none");
     let report = check(&filtered).await;
-    // There must be no error, but a warning that contains both phrases, and whose fix suggests WAL mode.
+    // There must be no error, but a warning that contains both phrases, and whose fix suggests WAL
+    // mode.
     assert_eq!(report.findings("error"), [""; 0]);
     assert!(
         report

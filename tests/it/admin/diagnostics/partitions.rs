@@ -1,15 +1,17 @@
-//! Tests that `check` reports partitioning that duplicates events, and rows that prevent a daily partition's creation.
+//! Tests that `check` reports partitioning that duplicates events, and rows that prevent a daily
+//! partition's creation.
 //!
-//! The helpers `init` and `check` run those commands, and `code_spans` returns the parts of a fix between backticks. The relay's role has
-//! the name of the test's database.
+//! The helpers `init` and `check` run those commands, and `code_spans` returns the parts of a fix
+//! between backticks. The relay's role has the name of the test's database.
 
 use super::*;
 
 on_each_postgres!(a_status_column_in_any_partition_key_is_reported);
 on_postgres!(rows_that_block_tomorrows_partition_are_named);
 
-/// If the status column is in a partition key, marking a row moves it to another partition. The WAL shows that as a new
-/// insert, so a streaming relay would send the event twice. A polling relay is not affected.
+/// If the status column is in a partition key, marking a row moves it to another partition. The WAL
+/// shows that as a new insert, so a streaming relay would send the event twice. A polling relay is
+/// not affected.
 async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
     let database = Database::create(server, "mark_key").await;
     let columns =
@@ -28,7 +30,8 @@ async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
     let settings = Settings::stdout(&database).with("source.postgres.tables", json!(tables));
 
     let report = check(&settings).await;
-    // Three of the four tables get a warning. It also names the table whose partition key has the status column `done`.
+    // Three of the four tables get a warning. It also names the table whose partition key has the
+    // status column `done`.
     for (table, parent) in [("direct", "direct"), ("computed", "computed"), ("nested", "child")] {
         let key = format!("`done` in the partition key of `public.{parent}`");
         let fix = report
@@ -46,8 +49,9 @@ async fn rows_that_block_tomorrows_partition_are_named(server: Server) {
     let settings = Settings::stdout(&database);
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
 
-    // `init` has created a default partition, and one named `outbox_YYYYMMDD` for each of the next days. Drop tomorrow's. A row of
-    // another day does not prevent its creation, so the fix is only to run `init`.
+    // `init` has created a default partition, and one named `outbox_YYYYMMDD` for each of the next
+    // days. Drop tomorrow's. A row of another day does not prevent its creation, so the fix is
+    // only to run `init`.
     let tomorrow = "SELECT to_char(now() AT TIME ZONE 'UTC' + interval '1 day', 'YYYYMMDD')";
     sql.run(&format!("DROP TABLE outbox_{}", sql.value(tomorrow).await.unwrap())).await;
     let insert_dated_in =
@@ -70,7 +74,8 @@ async fn rows_that_block_tomorrows_partition_are_named(server: Server) {
     sql.run(&format!("REVOKE SELECT ON outbox FROM {}", database.name())).await;
     check(&settings).await.expect_finding_and_get_fix("warning", &["if the default partition"]);
 
-    // The fix has a query for the blocking rows. Once they are deleted, `init` can create the partition.
+    // The fix has a query for the blocking rows. Once they are deleted, `init` can create the
+    // partition.
     sql.run(&code_spans(&fix)[0].replace("SELECT *", "DELETE")).await;
     init(&database, &settings, &[]).await;
     assert_no_warning(&settings, "tomorrow").await;

@@ -1,11 +1,14 @@
-//! Tests that `check` warns about problems with PostgreSQL's settings, the relay's role and the outbox table.
+//! Tests that `check` warns about problems with PostgreSQL's settings, the relay's role and the
+//! outbox table.
 //!
-//! `HealthySetup` is a private server on which `check` finds no problem. Its outbox has one event, and no relay is running.
-//! `provoke_warning` runs SQL, waits for the warning with the given words, and returns its fix. `provoke_and_fix_warning`
-//! also runs that fix, and waits for a clean check. `code_spans` returns the parts of a fix between backticks.
+//! `HealthySetup` is a private server on which `check` finds no problem. Its outbox has one event,
+//! and no relay is running. `provoke_warning` runs SQL, waits for the warning with the given words,
+//! and returns its fix. `provoke_and_fix_warning` also runs that fix, and waits for a clean check.
+//! `code_spans` returns the parts of a fix between backticks.
 //!
-//! The relay's role, slot and publication have the name of the test's database, and the outbox has the identity column `seq`.
-//! `database.insert` takes an aggregate type, an aggregate ID and an event number `N`, and writes the payload `{"n": N}`.
+//! The relay's role, slot and publication have the name of the test's database, and the outbox has
+//! the identity column `seq`. `database.insert` takes an aggregate type, an aggregate ID and an
+//! event number `N`, and writes the payload `{"n": N}`.
 
 use super::*;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -42,7 +45,8 @@ async fn restrictions_on_the_relay_role_are_reported(server: Server) {
         .await;
     healthy.database.sql().run(&code_spans(&fix)[0]).await;
 
-    // `VALID UNTIL` takes only a literal, so compute the time first. The extra hour leaves three whole days when `check` runs.
+    // `VALID UNTIL` takes only a literal, so compute the time first. The extra hour leaves three
+    // whole days when `check` runs.
     let soon = "to_char(now() + interval '3 days 1 hour', 'YYYY-MM-DD HH24:MI:SSOF')";
     let soon = healthy.database.sql().value(&format!("SELECT {soon}")).await.unwrap();
     let expire_password = format!("ALTER ROLE {name} VALID UNTIL '{soon}'");
@@ -63,8 +67,9 @@ async fn unsuitable_connection_timeouts_are_reported(server: Server) {
     let set_tcp_timeout = format!("ALTER ROLE {name} SET tcp_user_timeout = '30s'");
     healthy.provoke_and_fix_warning(&set_tcp_timeout, &["`tcp_user_timeout`", "is 30s"]).await;
 
-    // Without `wal_sender_timeout`, the server does not detect a dead relay. A short timeout causes redeliveries, and a long one delays a
-    // takeover. The relay can override the setting for its own connection, so the fix is a `key: value` line of its configuration.
+    // Without `wal_sender_timeout`, the server does not detect a dead relay. A short timeout causes
+    // redeliveries, and a long one delays a takeover. The relay can override the setting for
+    // its own connection, so the fix is a `key: value` line of its configuration.
     for (value, words) in [("0", "does not detect"), ("2s", "redelivered"), ("1h", "takes over")] {
         let set_timeout = format!("ALTER ROLE {name} SET wal_sender_timeout = '{value}'");
         let fix = healthy.provoke_warning(&set_timeout, &["`wal_sender_timeout`", words]).await;
@@ -111,8 +116,9 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
             .await;
     assert!(fix.contains("`monitor.wal_volume_size`"), "{fix}");
 
-    // A limit of 64 MB is too small for a server that has just written about 100 MB. The statistics are reset first,
-    // because the data directory is a copy of a template, whose old statistics would lower the measured WAL rate.
+    // A limit of 64 MB is too small for a server that has just written about 100 MB. The statistics
+    // are reset first, because the data directory is a copy of a template, whose old statistics
+    // would lower the measured WAL rate.
     sql.value("SELECT pg_stat_reset_shared('wal')").await;
     sql.run("CREATE TABLE busy AS SELECT repeat('x', 500) FROM generate_series(1, 200000)").await;
     let name = healthy.database.name();
@@ -136,7 +142,8 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
 async fn an_invalid_index_is_reported(server: Server) {
     let healthy = HealthySetup::new(server).await;
     let sql = healthy.database.sql();
-    // Event 2 has the same aggregate ID as the setup's event, so the unique index fails and is left invalid.
+    // Event 2 has the same aggregate ID as the setup's event, so the unique index fails and is left
+    // invalid.
     healthy.database.insert("order", "1", 2).await;
     let create = "CREATE UNIQUE INDEX CONCURRENTLY half ON outbox (aggregate_id)";
     assert!(sql.try_run(create).await.is_err(), "two events have one aggregate id");
@@ -150,8 +157,8 @@ async fn an_invalid_index_is_reported(server: Server) {
         .await;
 }
 
-/// The fix adds a column that records the insertion order. It must work on a partitioned table too, and must not break
-/// the inserts of a role that has only the `INSERT` privilege.
+/// The fix adds a column that records the insertion order. It must work on a partitioned table too,
+/// and must not break the inserts of a role that has only the `INSERT` privilege.
 async fn a_table_without_an_identity_column_is_reported(server: Server) {
     let healthy = HealthySetup::new(server).await;
     let sql = healthy.database.sql();
@@ -165,7 +172,8 @@ async fn a_table_without_an_identity_column_is_reported(server: Server) {
         CREATE TABLE outbox_all PARTITION OF outbox FOR VALUES WITH (MODULUS 1, REMAINDER 0);
         CREATE ROLE \"may insert\"; GRANT INSERT ON outbox TO \"may insert\"";
     sql.run(partitioned).await;
-    // The publication lost its table when that was dropped, so let `pgoutbox init` create the publication again for the new table.
+    // The publication lost its table when that was dropped, so let `pgoutbox init` create the
+    // publication again for the new table.
     sql.run(&format!("DROP PUBLICATION {}", healthy.database.name())).await;
     init(&healthy.database, &healthy.settings, /* extra arguments */ &[]).await;
     healthy.provoke_and_fix_warning(NO_OP_SQL, &words).await;
@@ -174,7 +182,8 @@ async fn a_table_without_an_identity_column_is_reported(server: Server) {
     healthy.database.insert("order", "a", 1).await;
 }
 
-/// The relay and the server share the machine's clock, so the test replaces `clock_timestamp()` to simulate a skew.
+/// The relay and the server share the machine's clock, so the test replaces `clock_timestamp()` to
+/// simulate a skew.
 async fn clock_skew_is_reported(server: Server) {
     let healthy = HealthySetup::new(server).await;
     let sql = healthy.database.sql();

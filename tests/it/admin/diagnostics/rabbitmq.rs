@@ -1,11 +1,14 @@
-//! Tests that `check` warns about RabbitMQ's message size limit, its queues' delivery limits and its resource alarms.
+//! Tests that `check` warns about RabbitMQ's message size limit, its queues' delivery limits and
+//! its resource alarms.
 //!
-//! `HealthySetup` is a database in which `check` finds no problem, and `Rabbit` is a fresh virtual host. `wait_for_warning`
-//! returns the fix of the warning that has all the given words, and `code_spans` the parts of a fix between backticks.
+//! `HealthySetup` is a database in which `check` finds no problem, and `Rabbit` is a fresh virtual
+//! host. `wait_for_warning` returns the fix of the warning that has all the given words, and
+//! `code_spans` the parts of a fix between backticks.
 //!
-//! The relay's sink is named `tasks`, and `create_layout` declares the exchange and the queues that it sends to. `ctl` runs `rabbitmqctl`.
-//! `version.postgres()` is the PostgreSQL version that the tests pair with that RabbitMQ version. A string such as `"size"` is only a label
-//! in the name of the virtual host or database.
+//! The relay's sink is named `tasks`, and `create_layout` declares the exchange and the queues that
+//! it sends to. `ctl` runs `rabbitmqctl`. `version.postgres()` is the PostgreSQL version that the
+//! tests pair with that RabbitMQ version. A string such as `"size"` is only a label in the name of
+//! the virtual host or database.
 
 use super::*;
 use crate::support::PrivateRabbit;
@@ -22,7 +25,8 @@ async fn a_broker_limit_below_the_largest_event_is_reported(version: RabbitVersi
     rabbit.create_layout(QueueKind::Classic);
     let settings = rabbit_settings_with_management(&healthy.database, &rabbit);
 
-    // The broker's default `max_message_size` is 128 MiB in version 3.10, and 16 MiB in version 4.0.
+    // The broker's default `max_message_size` is 128 MiB in version 3.10, and 16 MiB in version
+    // 4.0.
     let (limit, above_limit) = match version {
         RabbitVersion::Oldest => ("134217728", "129MiB"),
         RabbitVersion::Newest => ("16777216", "17MiB"),
@@ -34,13 +38,14 @@ async fn a_broker_limit_below_the_largest_event_is_reported(version: RabbitVersi
     assert_eq!(code_spans(&fix)[0], format!("max_event_size: {limit}"));
     wait_for_clean_check(&settings.with("source.postgres.max_event_size", limit)).await;
 
-    // An operator who has raised the broker's limit can declare that in the sink's configuration instead.
+    // An operator who has raised the broker's limit can declare that in the sink's configuration
+    // instead.
     wait_for_clean_check(&large_events.with("sinks.tasks.rabbitmq.max_message_size", above_limit))
         .await;
 }
 
-/// A quorum queue drops a message that is redelivered too often. Version 4.0 allows 20 redeliveries by default, whereas
-/// version 3.10 has a limit only if the queue is declared with one.
+/// A quorum queue drops a message that is redelivered too often. Version 4.0 allows 20 redeliveries
+/// by default, whereas version 3.10 has a limit only if the queue is declared with one.
 async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
     let database = Database::create(version.postgres(), "returns").await;
     database.create_outbox().await;
@@ -67,7 +72,8 @@ async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
 
 async fn a_resource_alarm_is_named(version: RabbitVersion) {
     let healthy = HealthySetup::new(version.postgres()).await;
-    // An alarm blocks all publishers of a node, so the test needs a node that no other test is using.
+    // An alarm blocks all publishers of a node, so the test needs a node that no other test is
+    // using.
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "alarm");
     rabbit.create_layout(QueueKind::Classic);
@@ -78,7 +84,8 @@ async fn a_resource_alarm_is_named(version: RabbitVersion) {
     assert_eq!(code_spans(&fix), ["rabbitmq-diagnostics alarms"]);
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
 
-    // Requiring more free space than any disk has raises the disk alarm. RabbitMQ's default of 50 MB then clears it.
+    // Requiring more free space than any disk has raises the disk alarm. RabbitMQ's default of 50
+    // MB then clears it.
     broker.node().ctl(&["set_disk_free_limit", "900000GB"]);
     wait_for_warning(&settings, &["has a disk space alarm"]).await;
     broker.node().ctl(&["set_disk_free_limit", "50MB"]);

@@ -1,8 +1,9 @@
-//! Tests that `check` warns about routes and message keys that would break the order of an aggregate's events.
+//! Tests that `check` warns about routes and message keys that would break the order of an
+//! aggregate's events.
 //!
-//! `HealthySetup` has a topic `order` and an outbox with one event, and `check` finds no problem in it. The event's type is `happened`.
-//! `wait_for_warning` repeats `check` until a warning has all the given words, and returns its fix. `code_spans` returns the parts of a
-//! fix between backticks.
+//! `HealthySetup` has a topic `order` and an outbox with one event, and `check` finds no problem in
+//! it. The event's type is `happened`. `wait_for_warning` repeats `check` until a warning has all
+//! the given words, and returns its fix. `code_spans` returns the parts of a fix between backticks.
 
 use super::*;
 
@@ -38,7 +39,8 @@ async fn routes_that_split_an_aggregate_are_reported() {
     .await;
     assert!(fix.contains("order_by: [aggregate_type, aggregate_id, event_type]"), "{fix}");
 
-    // With the event ID as the message key, an aggregate's events are spread over partitions. The fix names a key that keeps them together.
+    // With the event ID as the message key, an aggregate's events are spread over partitions. The
+    // fix names a key that keeps them together.
     let spread = with_routes(json!([{"topic": topic, "key": "${id}"}]));
     let fix = wait_for_warning(&spread, &["route 1", "message key `${id}`", "partitions"]).await;
     let key = code_spans(&fix)[0].strip_prefix("key: ").unwrap().to_owned();

@@ -1,8 +1,9 @@
-//! Tests that `check` points out outbox tables that a configuration omits or misspells, as can happen when it is imported
-//! from Debezium.
+//! Tests that `check` points out outbox tables that a configuration omits or misspells, as can
+//! happen when it is imported from Debezium.
 //!
-//! The helper `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` requires one finding with the given severity and texts.
-//! `assert_no_warning` runs the command too, and requires that no warning has the given text.
+//! The helper `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` requires one finding
+//! with the given severity and texts. `assert_no_warning` runs the command too, and requires that
+//! no warning has the given text.
 
 use super::*;
 
@@ -25,7 +26,8 @@ async fn a_published_outbox_that_is_not_read_is_named(server: Server) {
     .await;
     // By default, the only configured table is `public.outbox`.
     let settings = Settings::stdout(&database).with("source.postgres.publication", "adopted");
-    // Only `fees` is reported: `outbox` is configured, and `customers` lacks the columns of an outbox.
+    // Only `fees` is reported: `outbox` is configured, and `customers` lacks the columns of an
+    // outbox.
     check(&settings).await.expect_finding_and_get_fix("warning", &["does not read: `public.fees`"]);
     let both = settings.with("source.postgres.tables", json!(["public.outbox", "public.fe*"]));
     assert_no_warning(&both, "does not read").await;
@@ -34,7 +36,8 @@ async fn a_published_outbox_that_is_not_read_is_named(server: Server) {
 async fn a_table_that_differs_only_in_case_is_suggested(server: Server) {
     let database = Database::create(server, "other_case").await;
     database.sql().run(&format!("CREATE TABLE \"OutBox\" {COLUMNS}")).await;
-    // The mode `table` selects polling, which needs no publication. The configured table is the default, `public.outbox`.
+    // The mode `table` selects polling, which needs no publication. The configured table is the
+    // default, `public.outbox`.
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
     let fix = check(&settings)
         .await

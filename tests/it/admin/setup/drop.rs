@@ -1,9 +1,10 @@
 //! Tests what `pgoutbox drop` removes, what it keeps, and when it refuses to run.
 //!
-//! The relay's role, slot and publication have the name of the test's database, unless a test configures others.
-//! `init` runs that command as the administrator, and `check(…).findings(level)` lists the findings of `pgoutbox check`.
-//! `run_command` connects as the relay's role unless it gets `--url`. The relay is named `orders`. In a fix, `ADMIN` stands for the
-//! administrator's URL, and `code_spans` returns the parts between backticks.
+//! The relay's role, slot and publication have the name of the test's database, unless a test
+//! configures others. `init` runs that command as the administrator, and `check(…).findings(level)`
+//! lists the findings of `pgoutbox check`. `run_command` connects as the relay's role unless it
+//! gets `--url`. The relay is named `orders`. In a fix, `ADMIN` stands for the administrator's URL,
+//! and `code_spans` returns the parts between backticks.
 
 use super::*;
 
@@ -26,7 +27,8 @@ async fn run_drop(database: &Database, settings: &Settings, arguments: &[&str]) 
     run_command(settings, "drop", &[&["--url", &*url], arguments].concat()).await
 }
 
-/// Runs `pgoutbox drop` as the administrator, asserts that it succeeds, and returns its standard output.
+/// Runs `pgoutbox drop` as the administrator, asserts that it succeeds, and returns its standard
+/// output.
 pub(super) async fn run_drop_ok(
     database: &Database,
     settings: &Settings,
@@ -37,7 +39,8 @@ pub(super) async fn run_drop_ok(
     output.stdout
 }
 
-/// Lists the database's slots, its publications and the schema `pgoutbox`. One relay has three such objects.
+/// Lists the database's slots, its publications and the schema `pgoutbox`. One relay has three such
+/// objects.
 async fn relay_objects(database: &Database) -> Vec<String> {
     let query = "SELECT 'slot ' || slot_name FROM pg_replication_slots
                  WHERE database = current_database()
@@ -59,7 +62,8 @@ async fn drop_removes_what_init_created_and_is_idempotent(server: Server) {
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // The relay's own role lacks some of the privileges, so it drops nothing. A dry run drops nothing either.
+    // The relay's own role lacks some of the privileges, so it drops nothing. A dry run drops
+    // nothing either.
     let denied = run_command(&settings, "drop", &[]).await;
     assert!(!denied.success && denied.stdout.is_empty(), "{denied:?}");
     assert!(denied.stderr.contains(" --url ADMIN`"), "{denied:?}");
@@ -94,7 +98,8 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // `drop` refuses while a relay is connected to the slot.
     let mut relay = Relay::streaming(&settings).await;
     let walsender_pid = database.walsender().await.unwrap().pid;
-    // The fix must tell the operator to stop the client. Killing the server process with this PID could make PostgreSQL restart.
+    // The fix must tell the operator to stop the client. Killing the server process with this PID
+    // could make PostgreSQL restart.
     let client =
         format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {walsender_pid})");
     assert_drop_refuses(&database, &settings, &[&client, "stop that client first"]).await;
@@ -107,8 +112,9 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // It refuses while a dead letter is stored. The column `fate` makes one of these rows a dead letter, and the other a skipped event,
-    // which does not count. The remaining values are placeholders.
+    // It refuses while a dead letter is stored. The column `fate` makes one of these rows a dead
+    // letter, and the other a skipped event, which does not count. The remaining values are
+    // placeholders.
     let park = "INSERT INTO pgoutbox.parked (slot, commit_lsn, ordinal, id, fate, destination, committed_at, xid,
                   table_schema, table_name, column_names, column_types, column_values, is_escaped, size,
                   id_hash, unit_hash)
@@ -141,8 +147,9 @@ async fn drop_finds_undelivered_logical_messages_behind_unrelated_ones(server: S
         database.sql().run(&emit).await;
     };
 
-    // Messages with another prefix are not events, and many of them must not hide the two events that follow. `drop` first examines
-    // only 1,000 changes of the slot, so 1,100 messages force it to look further.
+    // Messages with another prefix are not events, and many of them must not hide the two events
+    // that follow. `drop` first examines only 1,000 changes of the slot, so 1,100 messages
+    // force it to look further.
     emit("outbox2", 1100).await;
     let stdout = run_drop_ok(&database, &settings, &["--dry-run"]).await;
     assert!(stdout.contains("drop     slot "), "{stdout}");
@@ -163,8 +170,8 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     let database = Database::create(server, "keep").await;
     let name = database.name();
     let sql = database.sql();
-    // The first relay adopts an existing slot, and the publication that `create_outbox` creates with the table. The other two relays share
-    // a publication that `init` creates.
+    // The first relay adopts an existing slot, and the publication that `create_outbox` creates
+    // with the table. The other two relays share a publication that `init` creates.
     database.create_outbox().await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     let first = stdout_settings(&database);
@@ -190,7 +197,8 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     assert!(!output.success && output.stderr.contains("has no relay state"), "{output:?}");
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
 
-    // The shared publication and the schema are dropped only with the last relay. The adopted publication stays.
+    // The shared publication and the schema are dropped only with the last relay. The adopted
+    // publication stays.
     let stdout = run_drop_ok(&database, &second, &[]).await;
     let shared = format!("kept     publication shared: slot {name}_3 may use it\n");
     assert!(stdout.contains(&shared) && !stdout.contains("schema"), "{stdout}");
@@ -201,7 +209,8 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     assert!(stdout.contains("not marked as created by `init`"), "{stdout}");
 }
 
-/// An abandoned slot fills the disk. Its relay's configuration file may be gone, so `drop --slot` must work with the file of another relay.
+/// An abandoned slot fills the disk. Its relay's configuration file may be gone, so `drop --slot`
+/// must work with the file of another relay.
 async fn check_reports_an_abandoned_slot_and_its_fix_drops_it(server: Server) {
     let database = Database::create(server, "left").await;
     let name = database.name();
@@ -306,8 +315,9 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // The owner may not drop a slot, so `drop` needs the replication privilege of the relay's role. The role in `--url` must also own the
-    // publication. If either condition is not met, `drop` removes nothing.
+    // The owner may not drop a slot, so `drop` needs the replication privilege of the relay's role.
+    // The role in `--url` must also own the publication. If either condition is not met, `drop`
+    // removes nothing.
     for (change, undo) in [
         (format!("ALTER ROLE {name} NOREPLICATION"), format!("ALTER ROLE {name} REPLICATION")),
         (

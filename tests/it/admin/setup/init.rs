@@ -1,11 +1,14 @@
-//! Tests what `pgoutbox init` creates, and what it reports while an open transaction delays the slot's creation.
+//! Tests what `pgoutbox init` creates, and what it reports while an open transaction delays the
+//! slot's creation.
 //!
 //! The relay's role, slot and publication have the name of the test's database.
-//! The helper `init` runs that command as the administrator, asserts that it succeeds, and returns its output.
-//! `run_command` connects as the relay's role unless it gets `--url`. Strings such as `a28` only become part of a database's name.
+//! The helper `init` runs that command as the administrator, asserts that it succeeds, and returns
+//! its output. `run_command` connects as the relay's role unless it gets `--url`. Strings such as
+//! `a28` only become part of a database's name.
 //!
-//! `check` runs `pgoutbox check`. `findings` lists its findings of one severity, and `[""; 0]` is the empty list.
-//! `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
+//! `check` runs `pgoutbox check`. `findings` lists its findings of one severity, and `[""; 0]` is
+//! the empty list. `expect_finding_and_get_fix` asserts that one finding has the given severity and
+//! texts.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
@@ -20,13 +23,15 @@ on_postgres!(
 );
 on_each_postgres!(init_creates_everything_that_check_requires);
 
-/// How long `init` may wait for the slot's creation. It looks up the blocking transaction every 5 s, so the second lookup races with this
-/// timeout, and may find that nothing is waiting any more. The error must name the transaction even then.
+/// How long `init` may wait for the slot's creation. It looks up the blocking transaction every 5
+/// s, so the second lookup races with this timeout, and may find that nothing is waiting any more.
+/// The error must name the transaction even then.
 const SLOT_TIMEOUT: &str = "10s";
 
-/// Describes what `init` creates, as sorted rows that can be compared between databases because they omit the names that
-/// differ. The parts of the query cover the tables' columns, the publication, the relay's state row (`marker`), the slot
-/// and the role's privileges. The `UNION` forces each part into the same five columns, so their names and positions have no meaning.
+/// Describes what `init` creates, as sorted rows that can be compared between databases because
+/// they omit the names that differ. The parts of the query cover the tables' columns, the
+/// publication, the relay's state row (`marker`), the slot and the role's privileges. The `UNION`
+/// forces each part into the same five columns, so their names and positions have no meaning.
 async fn describe_setup(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
@@ -79,7 +84,8 @@ async fn init_creates_everything_that_check_requires(server: Server) {
     }
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
-    // The slot is a failover slot from PostgreSQL 17. Older versions lack that column, so `to_jsonb` is used to read it as NULL.
+    // The slot is a failover slot from PostgreSQL 17. Older versions lack that column, so
+    // `to_jsonb` is used to read it as NULL.
     let failover = "SELECT to_jsonb(s) ->> 'failover' FROM pg_replication_slots AS s
                     WHERE slot_name = current_database()";
     let expected = (server.major() >= 17).then(|| "true".to_owned());
@@ -107,7 +113,8 @@ async fn a_second_init_changes_nothing(server: Server) {
     assert!(output.success, "{output:?}");
 }
 
-/// The script must also work while another transaction is open, for which the slot's creation has to wait.
+/// The script must also work while another transaction is open, for which the slot's creation has
+/// to wait.
 async fn the_printed_sql_does_what_init_does(server: Server) {
     let by_init = Database::create(server, "byinit").await;
     init(&by_init, &stdout_settings(&by_init), &["--create-table"]).await;
@@ -159,7 +166,8 @@ async fn an_unprivileged_role_is_advised_to_use_an_admin_url_or_print(server: Se
     assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 }
 
-/// `init` *adopts* a slot that another client has created: it keeps the slot, and creates the relay's stored state for it.
+/// `init` *adopts* a slot that another client has created: it keeps the slot, and creates the
+/// relay's stored state for it.
 async fn an_existing_slot_is_adopted(server: Server) {
     let database = Database::create(server, "adopt").await;
     database.create_outbox().await;
@@ -181,7 +189,8 @@ async fn an_existing_slot_is_adopted(server: Server) {
 }
 
 async fn init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: Server) {
-    // This needs a private server. On the shared one, `init` might wait for another test's transaction first.
+    // This needs a private server. On the shared one, `init` might wait for another test's
+    // transaction first.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a28").await;
     database.create_outbox().await;
@@ -258,8 +267,8 @@ async fn init_and_check_describe_the_tables_again_only_after_a_change(server: Se
         count
     };
 
-    // The first `init` describes the tables at its start, after it has published them and granted access, and in the
-    // transaction that writes the relay's state.
+    // The first `init` describes the tables at its start, after it has published them and granted
+    // access, and in the transaction that writes the relay's state.
     init(&database, &settings, &[]).await;
     assert_eq!(descriptions_since_last_call().await, "3");
 

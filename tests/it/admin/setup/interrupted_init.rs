@@ -1,4 +1,5 @@
-//! Tests an `init` that is killed while the server waits for an open transaction, before it can create the slot.
+//! Tests an `init` that is killed while the server waits for an open transaction, before it can
+//! create the slot.
 
 use super::*;
 use crate::support::{Proxy, Sql};

@@ -1,7 +1,9 @@
-//! Tests the privileges and objects that `pgoutbox drop` leaves behind, and the statements that it prints to remove them.
+//! Tests the privileges and objects that `pgoutbox drop` leaves behind, and the statements that it
+//! prints to remove them.
 //!
-//! The relay's role has the name of the test's database. `init` and `run_drop_ok` run `pgoutbox init` and `pgoutbox drop` as the
-//! administrator, with additional arguments. They assert that the command succeeds, and return its standard output.
+//! The relay's role has the name of the test's database. `init` and `run_drop_ok` run `pgoutbox
+//! init` and `pgoutbox drop` as the administrator, with additional arguments. They assert that the
+//! command succeeds, and return its standard output.
 
 use super::drop::run_drop_ok;
 use super::*;
@@ -63,7 +65,8 @@ async fn the_printed_statements_let_the_role_be_dropped(server: Server) {
     ] {
         assert!(output.contains(expected), "{expected} in {output}");
     }
-    // `drop` says "which `init` does not grant" about a privilege that it does not recognize as the relay's. There is none here.
+    // `drop` says "which `init` does not grant" about a privilege that it does not recognize as the
+    // relay's. There is none here.
     assert!(!output.contains("does not grant"), "{output}");
     apply_statements_and_drop_role(&database, &output).await;
 }
@@ -72,8 +75,8 @@ async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) 
     let database = Database::create(server, "index").await;
     database.create_outbox().await;
     let sql = database.sql();
-    // A polling relay uses `processed_at` as its status column, so `init` grants the privilege to update it, and creates an index.
-    // The index on `type` belongs to the application.
+    // A polling relay uses `processed_at` as its status column, so `init` grants the privilege to
+    // update it, and creates an index. The index on `type` belongs to the application.
     sql.run("ALTER TABLE outbox ADD processed_at timestamptz; CREATE INDEX ON outbox (type)").await;
     let settings = stdout_settings(&database).with("source.postgres.mode", "table");
     init(&database, &settings, &[]).await;
@@ -115,7 +118,8 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
     assert!(output.contains(&format!("only if no remaining relay ({other})")), "{output}");
     assert!(output.contains("ON TABLE pgoutbox.relay FROM"), "{output}");
 
-    // This drops the second relay with the first relay's configuration. The first relay still needs its role, so nothing is revoked.
+    // This drops the second relay with the first relay's configuration. The first relay still needs
+    // its role, so nothing is revoked.
     let output = run_drop_ok(&database, &first, &["--slot", &other]).await;
     assert!(!output.contains("REVOKE"), "{output}");
 

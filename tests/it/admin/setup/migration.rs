@@ -1,7 +1,9 @@
-//! Tests `pgoutbox init --print --migration`, which prints SQL for the application's schema migration tool.
+//! Tests `pgoutbox init --print --migration`, which prints SQL for the application's schema
+//! migration tool.
 //!
-//! The SQL creates the outbox table, and ends with a comment that names the `init` command that completes the setup.
-//! The helper `init` runs `pgoutbox init` and returns its output, and `check` returns the findings of `pgoutbox check`.
+//! The SQL creates the outbox table, and ends with a comment that names the `init` command that
+//! completes the setup. The helper `init` runs `pgoutbox init` and returns its output, and `check`
+//! returns the findings of `pgoutbox check`.
 
 use super::{check, code_spans, init};
 use crate::support::{Database, Relay, Server, Settings};
@@ -30,7 +32,8 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         sql.run(&migration).await;
         assert!(sql.try_run(&migration).await.is_err());
 
-        // This event is written between the migration and the advised `init`, and the relay must still deliver it.
+        // This event is written between the migration and the advised `init`, and the relay must
+        // still deliver it.
         sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
         // The migration has created all indexes, so `init` must not add one.
         let indexes = "SELECT count(*) FROM pg_indexes WHERE tablename = 'outbox'";
@@ -54,12 +57,14 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
     let printed =
         Relay::command(&settings, "init --print --migration --create-table --partitioned", &[]);
     sql.run(&String::from_utf8(printed.stdout).unwrap()).await;
-    // The migration creates only the default partition. A plain `init` adds no daily partitions either, and prints a warning.
+    // The migration creates only the default partition. A plain `init` adds no daily partitions
+    // either, and prints a warning.
     assert!(init(&database, &settings, &[]).await.contains(WARNING));
 
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
     let fix = check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING]);
-    // Run the first command that the fix quotes in backticks. `check` then reports that the daily partitions exist.
+    // Run the first command that the fix quotes in backticks. `check` then reports that the daily
+    // partitions exist.
     Relay::run_command_line(
         &settings,
         &code_spans(&fix)[0].replace("ADMIN", &database.admin_url()),

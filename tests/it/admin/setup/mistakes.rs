@@ -1,9 +1,11 @@
-//! Tests the safeguards against operator mistakes: commands that are aimed at the wrong relay or server, options that
-//! cannot be undone, and options that have no effect.
+//! Tests the safeguards against operator mistakes: commands that are aimed at the wrong relay or
+//! server, options that cannot be undone, and options that have no effect.
 //!
-//! `database.insert` takes an aggregate type, an aggregate ID and an event number. `run_parked` runs `pgoutbox parked`, and
-//! `parked_numbers` lists the numbers of the stored events in a given state. `with_short_waits` makes the relay park an event after 1 s.
-//! The relay's role has the name of the test's database. `stdout_settings` configures a relay whose only sink, `out`, prints its events.
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. `run_parked`
+//! runs `pgoutbox parked`, and `parked_numbers` lists the numbers of the stored events in a given
+//! state. `with_short_waits` makes the relay park an event after 1 s. The relay's role has the name
+//! of the test's database. `stdout_settings` configures a relay whose only sink, `out`, prints its
+//! events.
 
 use std::fs;
 
@@ -17,7 +19,8 @@ on_postgres!(
     init_names_the_options_that_it_ignores
 );
 
-/// Creates a database with an outbox that can be polled, and runs `init` for a relay in `mode` (`table` means polling).
+/// Creates a database with an outbox that can be polled, and runs `init` for a relay in `mode`
+/// (`table` means polling).
 async fn initialized_outbox(server: Server, mode: &str) -> (Database, Settings) {
     let database = Database::create(server, "mistake").await;
     database.create_outbox().await;
@@ -56,7 +59,8 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     let status = run_command(&stopped, "status", &["--json"]).await;
     assert!(!status.success && status.stderr.contains("has slot `billing`"), "{status:?}");
 
-    // If only the database's host name differs from the running relay's, the command just warns, because both may name the same server.
+    // If only the database's host name differs from the running relay's, the command just warns,
+    // because both may name the same server.
     let moved_url = database.relay_url().replace("127.0.0.1", "localhost");
     let moved = running.clone().with("source.postgres.url", moved_url);
     let output = run_parked(&moved, &["retry", "--all"]);
@@ -65,7 +69,8 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     let output = run_parked(&running, &["retry", "--all"]);
     assert!(output.status.success() && !stderr(&output).contains("warning"), "{output:?}");
 
-    // With an explicit `--url`, the command acts on that relay although it does not match the configuration, and only warns.
+    // With an explicit `--url`, the command acts on that relay although it does not match the
+    // configuration, and only warns.
     let url = format!("http://127.0.0.1:{}", running.http_port());
     let output = run_parked(&stopped, &[&skip[..], &["--url", &url]].concat());
     assert!(output.status.success(), "{output:?}");
@@ -85,7 +90,8 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
     let commands: [(&'static str, &[&str]); 4] =
         [("init", &[]), ("recover", &[]), ("reshard", &["--to", "1"]), ("drop", &[])];
     for (name, arguments) in commands {
-        // The command is repeated, because it omits the warning if the two servers take more than 3 s to answer, as on a busy machine.
+        // The command is repeated, because it omits the warning if the two servers take more than 3
+        // s to answer, as on a busy machine.
         let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
         wait_until(&format!("`{name}` to warn about the other server"), async || {
             let output = run_command(&settings, name, &to_other_server).await;
@@ -110,7 +116,8 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
     database.sql().run(&format!("GRANT DELETE ON retired TO {}", database.name())).await;
     database.insert("order", "a", 1).await;
 
-    // These commands lose nothing, so they print no warning. 8 days is longer than the configured retention.
+    // These commands lose nothing, so they print no warning. 8 days is longer than the configured
+    // retention.
     let harmless: [(&'static str, &[&str]); 2] = [("recover", &[]), ("clean", &["--keep", "8d"])];
     let outbox_only = settings.with("source.postgres.tables", json!([table]));
     for (name, arguments) in harmless {
@@ -132,14 +139,16 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
         fs::write(&file, settings.text()).unwrap();
         let line = format!("{} {line} -c {}", settings.program.display(), file.display());
 
-        // The command warns and counts down, and Ctrl-C cancels it. Nothing else is typed at the terminal.
+        // The command warns and counts down, and Ctrl-C cancels it. Nothing else is typed at the
+        // terminal.
         let no_input = "";
         let mut waiting = Relay::start_on_terminal(&line, no_input);
         waiting.wait_for_log(&["warning: ", warning]).await;
         waiting.interrupt();
         assert!(!waiting.wait_exit().await.success(), "{}", waiting.whole_log());
 
-        // `--yes` skips the countdown. The warning is still the same, which shows that the canceled command has changed nothing.
+        // `--yes` skips the countdown. The warning is still the same, which shows that the canceled
+        // command has changed nothing.
         let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), no_input);
         assert!(confirmed.wait_exit().await.success(), "{}", confirmed.whole_log());
         let output = confirmed.whole_log();

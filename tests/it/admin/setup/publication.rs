@@ -1,10 +1,12 @@
-//! Tests the publication that `init` creates, and how `init` and `check` treat an existing one that is unsuitable.
+//! Tests the publication that `init` creates, and how `init` and `check` treat an existing one that
+//! is unsuitable.
 //!
 //! The relay's publication and slot have the name of the test's database.
 //! `code_spans(&fix)[0]` is the first statement that a fix quotes in backticks.
-//! The helpers `init` and `check` run those commands, and `create_outbox` creates both the table `outbox` and the relay's publication.
-//! `init` asserts that its command succeeds, whereas `run_command` only returns the result.
-//! Strings such as `a11` only become part of a database's name.
+//! The helpers `init` and `check` run those commands, and `create_outbox` creates both the table
+//! `outbox` and the relay's publication. `init` asserts that its command succeeds, whereas
+//! `run_command` only returns the result. Strings such as `a11` only become part of a database's
+//! name.
 
 use super::*;
 
@@ -16,8 +18,8 @@ on_postgres!(
 );
 on_each_postgres!(omitted_columns_and_inserts_are_reported_with_a_working_fix);
 
-/// Creates an outbox with one row and no primary key. PostgreSQL rejects updates and deletes on such a table if a
-/// publication publishes them.
+/// Creates an outbox with one row and no primary key. PostgreSQL rejects updates and deletes on
+/// such a table if a publication publishes them.
 const CREATE_KEYLESS_OUTBOX: &str = "
     CREATE TABLE outbox (id uuid, aggregate_type text, aggregate_id text, type text, payload jsonb);
     INSERT INTO outbox (id) VALUES (gen_random_uuid())";

@@ -1,4 +1,5 @@
-//! Tests on a real server that generated SQL quotes names and values correctly, so that none is executed as SQL.
+//! Tests on a real server that generated SQL quotes names and values correctly, so that none is
+//! executed as SQL.
 
 use std::fs;
 
@@ -14,7 +15,8 @@ use crate::support::{postgres_client, run_to_end};
 
 on_postgres!(quoted_text_is_read_back_unchanged, names_stay_text_in_the_printed_script);
 
-/// The fragments from which random texts are built. Most are special to SQL, a terminal or pgoutbox's dollar quotes.
+/// The fragments from which random texts are built. Most are special to SQL, a terminal or
+/// pgoutbox's dollar quotes.
 const TEXT_FRAGMENTS: [&str; 18] = [
     "a",
     "1",
@@ -50,10 +52,12 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
             let count = random.random_range(1..6);
             let text: String =
                 (0..count).map(|_| *TEXT_FRAGMENTS.choose(&mut random).unwrap()).collect();
-            // `dollar_quote` returns a delimiter such as `$pgoutbox$` that is safe to put around the text.
+            // `dollar_quote` returns a delimiter such as `$pgoutbox$` that is safe to put around
+            // the text.
             let delimiter = dollar_quote(&text);
             let name = escape_identifier(&text);
-            // The text is used in a comment and a literal, between dollar quotes, and as an identifier.
+            // The text is used in a comment and a literal, between dollar quotes, and as an
+            // identifier.
             for query in [
                 format!("{}SELECT {}", comment(&text), literal(&text)),
                 format!("SELECT {delimiter}{text}{delimiter}"),
@@ -65,8 +69,9 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
     }
 }
 
-/// `init --print` builds its script by replacing text in SQL templates. These names contain line ends, quotes, the script's dollar-quote
-/// delimiters, and text from the templates, such as `public.outbox`. The script must create objects with exactly these names.
+/// `init --print` builds its script by replacing text in SQL templates. These names contain line
+/// ends, quotes, the script's dollar-quote delimiters, and text from the templates, such as
+/// `public.outbox`. The script must create objects with exactly these names.
 async fn names_stay_text_in_the_printed_script(server: Server) {
     let database = Database::create(server, "names").await;
     let publication = "p$pgoutbox$ '\nSELECT 1/0; $slot$ public.outbox `\\";

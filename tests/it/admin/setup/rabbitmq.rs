@@ -1,8 +1,10 @@
-//! Tests what `check` reports about RabbitMQ's exchanges, bindings and queues before any event is sent.
+//! Tests what `check` reports about RabbitMQ's exchanges, bindings and queues before any event is
+//! sent.
 //!
 //! The RabbitMQ sink is named `tasks`, and `EXCHANGE` is the exchange of its catch-all route.
-//! The JSON passed to `create_exchange` and `create_queue` has their AMQP arguments. `bind` takes an exchange, a queue and a binding key.
-//! `init` and `check` run those commands. `report.findings(level)` returns the text of each finding with that severity.
+//! The JSON passed to `create_exchange` and `create_queue` has their AMQP arguments. `bind` takes
+//! an exchange, a queue and a binding key. `init` and `check` run those commands.
+//! `report.findings(level)` returns the text of each finding with that severity.
 
 use serde_json::json;
 
@@ -17,7 +19,8 @@ on_rabbitmq!(
 
 async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(version: RabbitVersion) {
     let fixture = Fixture::new(version, "bound").await;
-    // `check` derives three routing keys from these rows. The fourth is the constant `work` of the first route.
+    // `check` derives three routing keys from these rows. The fourth is the constant `work` of the
+    // first route.
     for event_type in ["made", "made", "lost", "stored"] {
         fixture.insert(event_type).await;
     }
@@ -27,7 +30,8 @@ async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(versio
     rabbit.create_queue("kept", QueueKind::Quorum, json!({"x-dead-letter-exchange": "late"}));
     rabbit.create_queue("work", QueueKind::Classic, json!({"x-message-ttl": 1000}));
     rabbit.bind(EXCHANGE, "small", "payment.made");
-    // `*` is a wildcard only as a whole word, so `payment.stored` matches only the second of these patterns.
+    // `*` is a wildcard only as a whole word, so `payment.stored` matches only the second of these
+    // patterns.
     rabbit.bind(EXCHANGE, "kept", "payment.st*");
     rabbit.bind(EXCHANGE, "kept", "*.stored");
 
@@ -68,7 +72,8 @@ async fn check_reports_what_it_cannot_verify_without_the_management_api(version:
                 management API (`management: {url: …}`)";
     assert!(report.findings("ok").contains(&unchecked_note.to_owned()), "{report:?}");
 
-    // Without credentials for the management API, `check` uses the relay's user, who has no access to it.
+    // Without credentials for the management API, `check` uses the relay's user, who has no access
+    // to it.
     let api = json!({"url": fixture.rabbit.node().management.url()});
     let as_relay_user = fixture.without_management.with("sinks.tasks.rabbitmq.management", api);
     let report = check(&as_relay_user).await;
@@ -117,7 +122,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the fixture. `name_hint` becomes part of the names of the database and the virtual host.
+    /// Creates the fixture. `name_hint` becomes part of the names of the database and the virtual
+    /// host.
     async fn new(version: RabbitVersion, name_hint: &str) -> Self {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;

@@ -1,10 +1,12 @@
-//! Tests that a dropped or invalidated slot is reported, and that the advised `pgoutbox recover` sends the missed rows.
+//! Tests that a dropped or invalidated slot is reported, and that the advised `pgoutbox recover`
+//! sends the missed rows.
 //!
-//! The slot has the name of the test's database. Messages and state columns call processed rows "published".
+//! The slot has the name of the test's database. Messages and state columns call processed rows
+//! "published".
 //!
-//! `init` and `check` run those commands, and `Refusal::from_run` runs a relay that must refuse to start. Their lists hold
-//! further arguments. `code_spans` returns the parts of a fix between backticks.
-//! Strings such as `a08` only become part of a database's name.
+//! `init` and `check` run those commands, and `Refusal::from_run` runs a relay that must refuse to
+//! start. Their lists hold further arguments. `code_spans` returns the parts of a fix between
+//! backticks. Strings such as `a08` only become part of a database's name.
 
 use super::*;
 use crate::support::{self, Refusal, Sql};
@@ -16,8 +18,9 @@ on_postgres!(
     check_warns_about_rows_that_are_deleted_immediately
 );
 
-/// The slot is dropped while the relay is stopped. After `recover`, the unprocessed rows are unchanged and are delivered.
-/// If a column records their insertion order, they arrive in that order, although their physical order differs.
+/// The slot is dropped while the relay is stopped. After `recover`, the unprocessed rows are
+/// unchanged and are delivered. If a column records their insertion order, they arrive in that
+/// order, although their physical order differs.
 async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
     for table in TABLES {
         let database = Database::create(server, "a08").await;
@@ -124,14 +127,14 @@ impl OutboxDefinition {
     }
 }
 
-/// State from another server is an error, because the URL may point to the wrong server. If the operator runs the advised
-/// `recover`, every row in the table is sent.
+/// State from another server is an error, because the URL may point to the wrong server. If the
+/// operator runs the advised `recover`, every row in the table is sent.
 async fn state_from_another_server_is_an_error_until_recovery(server: Server) {
     let database = Database::create(server, "system").await;
     let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    // This simulates a restored dump. The state records the server's system identifier and, in `home`, the OID of the state table.
-    // Neither matches after a restore.
+    // This simulates a restored dump. The state records the server's system identifier and, in
+    // `home`, the OID of the state table. Neither matches after a restore.
     database.sql().run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1").await;
     // The rows of such a dump can have transaction IDs that this server has not assigned yet.
     DEFAULT_TABLE.insert(database.sql(), 1..=2).await;
@@ -173,7 +176,8 @@ async fn a_lost_slot_is_named_with_its_recovery(server: Server) {
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 
-/// Deleted rows cannot be backfilled after a slot is lost, so `check` must warn before that happens.
+/// Deleted rows cannot be backfilled after a slot is lost, so `check` must warn before that
+/// happens.
 async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let database = Database::create(server, "deleted").await;
     let settings = stdout_settings(&database).with("monitor.interval", "100ms");
@@ -187,7 +191,8 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let sql = database.sql();
     DEFAULT_TABLE.insert(sql, 1..=1).await;
     relay.wait_printed(1).await;
-    // The relay has stored progress once its latest snapshot (`published_to`) differs from its initial one (`published_from`).
+    // The relay has stored progress once its latest snapshot (`published_to`) differs from its
+    // initial one (`published_from`).
     let has_stored_progress = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
     wait_until("the row to be known as published", async || {
         // This writes WAL, so that the relay has a new position to confirm.
@@ -198,6 +203,7 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     assert!(!is_warned().await, "it is still there");
 
     sql.run("DELETE FROM outbox").await;
-    // The stored snapshot may predate the event. In that case, `check` warns only after the relay has stored its next snapshot.
+    // The stored snapshot may predate the event. In that case, `check` warns only after the relay
+    // has stored its next snapshot.
     wait_until("the warning", async || is_warned().await.then_some(())).await;
 }

@@ -1,11 +1,15 @@
-//! Tests that `check`, `init` and `run` refuse unsuitable servers, roles and slots, and explain why.
+//! Tests that `check`, `init` and `run` refuse unsuitable servers, roles and slots, and explain
+//! why.
 //!
-//! The relay's role, slot and publication have the name of the test's database. The expected SQLSTATEs are 42501
-//! (`insufficient_privilege`), 53400 (`configuration_limit_exceeded`) and 28P01 (`invalid_password`).
+//! The relay's role, slot and publication have the name of the test's database. The expected
+//! SQLSTATEs are 42501 (`insufficient_privilege`), 53400 (`configuration_limit_exceeded`) and 28P01
+//! (`invalid_password`).
 //!
-//! `init`, `check` and `run_command` run `pgoutbox`, with any further arguments in a list. `code_spans` returns the parts of
-//! a fix between backticks. Strings such as `a34` only become part of a database's name. `stdout_settings` configures a relay that needs
-//! no broker. `expect_finding_and_get_fix` requires exactly one finding that has the given severity and contains all the given words.
+//! `init`, `check` and `run_command` run `pgoutbox`, with any further arguments in a list.
+//! `code_spans` returns the parts of a fix between backticks. Strings such as `a34` only become
+//! part of a database's name. `stdout_settings` configures a relay that needs no broker.
+//! `expect_finding_and_get_fix` requires exactly one finding that has the given severity and
+//! contains all the given words.
 
 use super::*;
 
@@ -33,7 +37,8 @@ async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Ser
         "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
     let slots_before = database.sql().value(count_slots).await;
 
-    // Each of the next steps breaks one thing, expects its error, and runs the SQL of the printed fix.
+    // Each of the next steps breaks one thing, expects its error, and runs the SQL of the printed
+    // fix.
     database.sql().run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     let fix = check(&settings)
         .await
@@ -63,7 +68,8 @@ async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Ser
     }
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
-    // An inaccessible schema causes only one error, and the slot is still checked. `run` prints the same fix.
+    // An inaccessible schema causes only one error, and the slot is still checked. `run` prints the
+    // same fix.
     database.sql().run(&format!("REVOKE USAGE ON SCHEMA pgoutbox FROM {name}")).await;
     let report = check(&settings).await;
     assert_eq!(report.findings("error").len(), 1, "{report:?}");
@@ -85,7 +91,8 @@ async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Ser
     check(&settings)
         .await
         .expect_finding_and_get_fix("error", &["belongs to the database", other.name()]);
-    // With another slot name, this counts as a second relay. The option keeps `init` from refusing because of the shared publication.
+    // With another slot name, this counts as a second relay. The option keeps `init` from refusing
+    // because of the shared publication.
     let output = run_command(&settings, "init", &["--share-publication"]).await;
     assert!(!output.success && output.stderr.contains(other.name()), "{output:?}");
 
@@ -213,7 +220,8 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
 async fn piped_check_output_is_text_and_names_a_role_that_cannot_log_in() {
     let database = Database::create(Server::Newest, "piped").await;
     database.sql().run(&format!("ALTER ROLE {} NOLOGIN", database.name())).await;
-    // This consumer property makes librdkafka log a warning, which must be neither JSON nor colored.
+    // This consumer property makes librdkafka log a warning, which must be neither JSON nor
+    // colored.
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "piped"))
         .with_kafka_property("fetch.min.bytes", "2");
     let output = run_command(&settings, "check", &[]).await;

@@ -1,8 +1,9 @@
 //! Tests that `sslmode` has the same meaning as in libpq, for both SQL and replication connections.
 //!
-//! The helpers `init` and `check` run the `pgoutbox` commands of those names. `findings` lists the findings of one severity in the report
-//! of `check`. `stdout_settings` configures a relay that needs no broker, and whose role has the name of the test's database.
-//! `Database::create` uses the shared test server, which has no TLS.
+//! The helpers `init` and `check` run the `pgoutbox` commands of those names. `findings` lists the
+//! findings of one severity in the report of `check`. `stdout_settings` configures a relay that
+//! needs no broker, and whose role has the name of the test's database. `Database::create` uses the
+//! shared test server, which has no TLS.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -18,7 +19,8 @@ on_postgres!(
     a_server_without_tls_is_refused_unless_tls_is_only_preferred,
 );
 
-/// A CA's certificate, and a server certificate for 127.0.0.1 that the CA issued, with its key. All are in PEM format.
+/// A CA's certificate, and a server certificate for 127.0.0.1 that the CA issued, with its key. All
+/// are in PEM format.
 struct Certificates {
     ca_certificate: String,
     server: String,
@@ -28,7 +30,8 @@ struct Certificates {
 fn generate_certificates() -> Certificates {
     let mut params = CertificateParams::new([]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // The CA needs its own name, because OpenSSL treats a certificate with its issuer's subject as self-signed.
+    // The CA needs its own name, because OpenSSL treats a certificate with its issuer's subject as
+    // self-signed.
     params.distinguished_name.push(DnType::CommonName, "authority");
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
 
@@ -67,7 +70,8 @@ async fn start_tls_only_server(
     (postgres, database)
 }
 
-/// Writes a file into the data directory, with the owner and mode that PostgreSQL requires of a private key.
+/// Writes a file into the data directory, with the owner and mode that PostgreSQL requires of a
+/// private key.
 fn write_server_file(data_directory: &Path, name: &str, text: &str) {
     let file = data_directory.join(name);
     fs::write(&file, text).unwrap();
@@ -82,7 +86,8 @@ fn settings_with_url(database: &Database, host: &str, parameters: &str) -> Setti
     stdout_settings(database).with("source.postgres.url", format!("{url}?{parameters}"))
 }
 
-/// Asserts that `check` has reported one connection error with all of `words`, whose fix contains `fix_part`.
+/// Asserts that `check` has reported one connection error with all of `words`, whose fix contains
+/// `fix_part`.
 #[track_caller]
 fn assert_connection_error(report: &CheckReport, words: &[&str], fix_part: &str) {
     let mut all_words = vec!["connection"];

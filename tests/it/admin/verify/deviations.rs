@@ -1,14 +1,16 @@
-//! Tests that `verify` reports real deviations between an outbox and its topic, and accepts events that are absent for a
-//! good reason.
+//! Tests that `verify` reports real deviations between an outbox and its topic, and accepts events
+//! that are absent for a good reason.
 //!
-//! An event's *number* is the field `n` of its payload, as in `database.insert(aggregate_type, key, number)`. In a report,
-//! `copies` are duplicates, `unknown` records have no row, and a key is `stale` if it ends with a duplicate of an old event.
-//! Events are `waiting` if the relay has not processed them, and `deleted` if the topic's retention may have removed them.
-//! `nonzero_counts` lists those of a report's deviations and legitimate absences that occurred, each with its count.
+//! An event's *number* is the field `n` of its payload, as in `database.insert(aggregate_type, key,
+//! number)`. In a report, `copies` are duplicates, `unknown` records have no row, and a key is
+//! `stale` if it ends with a duplicate of an old event. Events are `waiting` if the relay has not
+//! processed them, and `deleted` if the topic's retention may have removed them. `nonzero_counts`
+//! lists those of a report's deviations and legitimate absences that occurred, each with its count.
 //!
-//! `verify` returns whether the command succeeded, and its report. There, `records` counts the Kafka records that were read, and `events`
-//! the rows that were found in Kafka or are missing. Only a processed row can be missing, so the tests call
-//! `record_all_rows_as_processed`, which edits a stopped relay's stored progress. `Reader::read_count` waits for that many records.
+//! `verify` returns whether the command succeeded, and its report. There, `records` counts the
+//! Kafka records that were read, and `events` the rows that were found in Kafka or are missing.
+//! Only a processed row can be missing, so the tests call `record_all_rows_as_processed`, which
+//! edits a stopped relay's stored progress. `Reader::read_count` waits for that many records.
 
 use std::time::{Duration, SystemTime};
 
@@ -34,7 +36,8 @@ on_postgres!(
     only_rows_in_the_time_range_are_compared
 );
 
-/// An initialized, empty outbox, and the topic `order` with one partition and one replica. No relay is running.
+/// An initialized, empty outbox, and the topic `order` with one partition and one replica. No relay
+/// is running.
 struct Fixture {
     database: Database,
     topics: Topics,
@@ -55,7 +58,8 @@ impl Fixture {
         Self { database, topics, settings }
     }
 
-    /// Simulates the loss of all existing events: the slot skips them, but their rows count as processed.
+    /// Simulates the loss of all existing events: the slot skips them, but their rows count as
+    /// processed.
     async fn lose_all_events(&self) {
         // The slot has the database's name.
         let name = self.database.name();
@@ -65,7 +69,8 @@ impl Fixture {
         record_all_rows_as_processed(&self.database).await;
     }
 
-    /// Produces records without a relay. Each is given as its key, its event's number and the names of extra headers.
+    /// Produces records without a relay. Each is given as its key, its event's number and the names
+    /// of extra headers.
     async fn produce(&self, records: &[(&str, u32, &[&str])]) {
         let producer: BaseProducer =
             ClientConfig::new().set("bootstrap.servers", self.topics.brokers()).create().unwrap();
@@ -79,7 +84,8 @@ impl Fixture {
             for name in *extra_headers {
                 headers = headers.insert(Header { key: name, value: Some("x") });
             }
-            // The timestamps are a minute old, and increase with the event's number, as commit times would.
+            // The timestamps are a minute old, and increase with the event's number, as commit
+            // times would.
             let time = now - 60_000 + i64::from(*n);
             let record = BaseRecord::to(&topic).key(*key).payload("").headers(headers);
             producer.send(record.timestamp(time)).map_err(|(error, _)| error).unwrap();
@@ -110,8 +116,9 @@ async fn each_deviation_is_named_with_its_events(server: Server) {
     }
     fixture.lose_all_events().await;
 
-    // In key `a`, event 2 is out of order, 4 is duplicated, 5 is missing, and 1 and 6 are resent. Key `b` ends with a
-    // duplicate of 7, which makes it stale, and the row of event 8 is deleted.
+    // In key `a`, event 2 is out of order, 4 is duplicated, 5 is missing, and 1 and 6 are resent.
+    // Key `b` ends with a duplicate of 7, which makes it stale, and the row of event 8 is
+    // deleted.
     let resent: &[&str] = &["pgoutbox-resent"];
     let records: [(&str, u32, &[&str]); 12] = [
         ("a", 1, &[]),
@@ -192,7 +199,8 @@ async fn parked_dropped_and_unprocessed_events_are_not_missing(server: Server) {
     let settings = settings.clone().with("routes", routes);
     let mut relay = Relay::streaming(&settings).await;
 
-    // Event 1 is too large and is parked, 2 is dropped, 3 is delivered, and 4 is written after the relay has stopped.
+    // Event 1 is too large and is parked, 2 is dropped, 3 is delivered, and 4 is written after the
+    // relay has stopped.
     let big = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                VALUES ('order', 'a', 'happened', jsonb_build_object('n', 1, 'p', repeat('p', 3000)))";
     database.sql().run(big).await;
@@ -227,7 +235,8 @@ async fn records_that_kafka_has_deleted_are_not_missing(server: Server) {
     }
     Reader::new(topics).read_count(5);
 
-    // The last event loses its row, and the first two lose their records, as they would through topic retention.
+    // The last event loses its row, and the first two lose their records, as they would through
+    // topic retention.
     let delete = "DELETE FROM outbox WHERE payload->>'n' = '5'";
     database.sql().run(delete).await;
     let admin: AdminClient<DefaultClientContext> =
@@ -243,8 +252,9 @@ async fn records_that_kafka_has_deleted_are_not_missing(server: Server) {
     assert_eq!(nonzero_counts(&report), [("unknown", 1), ("deleted", 2)], "{report:#}");
 }
 
-/// All rows are dated a day ago. Events 1 to 3 are lost, and 4 to 6 are delivered now. A check of the last hour must report
-/// neither the old losses nor the new records of old rows, but a check of the time before must find the losses.
+/// All rows are dated a day ago. Events 1 to 3 are lost, and 4 to 6 are delivered now. A check of
+/// the last hour must report neither the old losses nor the new records of old rows, but a check of
+/// the time before must find the losses.
 async fn only_rows_in_the_time_range_are_compared(server: Server) {
     let fixture = Fixture::new(server, "time").await;
     let Fixture { database, topics, settings } = &fixture;

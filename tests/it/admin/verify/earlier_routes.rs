@@ -1,10 +1,12 @@
-//! Tests that `verify` does not report events as missing if an earlier configuration sent them elsewhere or dropped them.
+//! Tests that `verify` does not report events as missing if an earlier configuration sent them
+//! elsewhere or dropped them.
 //!
-//! `verify` learns this from their receipts, and lists them under `elsewhere`. Each test relays ranges of numbered events
-//! under one configuration after another, and then verifies with the last one.
-//! The fixture `History` creates an outbox and the named topics. Its `route_to` returns settings that send every event to
-//! one of them, and its assertions return the output of `verify` as JSON and as text. `write_and_relay` writes events of the
-//! aggregate type `order`, and runs a relay until it has stored their receipts.
+//! `verify` learns this from their receipts, and lists them under `elsewhere`. Each test relays
+//! ranges of numbered events under one configuration after another, and then verifies with the last
+//! one. The fixture `History` creates an outbox and the named topics. Its `route_to` returns
+//! settings that send every event to one of them, and its assertions return the output of `verify`
+//! as JSON and as text. `write_and_relay` writes events of the aggregate type `order`, and runs a
+//! relay until it has stored their receipts.
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -22,7 +24,8 @@ on_postgres!(
     events_in_a_former_cluster_are_not_missing,
 );
 
-/// Returns `[result, destination, count]` for each group of events in the report's `elsewhere` section.
+/// Returns `[result, destination, count]` for each group of events in the report's `elsewhere`
+/// section.
 fn destinations(report: &Value) -> Value {
     let listed = report["elsewhere"]["destinations"].as_array().unwrap();
     listed
@@ -42,7 +45,8 @@ async fn events_are_found_in_the_topic_that_their_receipts_name(server: Server) 
     let (report, text) = history.assert_verify_passes(&new).await;
     let topic = history.topics.name("old");
     assert_eq!(destinations(&report), json!([["found", topic, 3]]));
-    // `events` counts only the events 4 and 5 of the current topic, whereas the text's total includes the other three.
+    // `events` counts only the events 4 and 5 of the current topic, whereas the text's total
+    // includes the other three.
     assert_eq!(report["events"], 2);
     assert!(text.contains("ok: 5 events found in Kafka"), "{text}");
     assert!(text.contains(&format!("3 events found in topic `{topic}`")), "{text}");
@@ -70,7 +74,8 @@ async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
     assert!(text.contains("partly verified"), "{text}");
 }
 
-/// The records are in the current topic under their old key. They must count neither as missing nor as lacking a row.
+/// The records are in the current topic under their old key. They must count neither as missing nor
+/// as lacking a row.
 async fn events_with_an_earlier_key_are_found(server: Server) {
     let history = History::new(server, &["order"]).await;
     let by_aggregate = history.route_to("order");
@@ -115,7 +120,8 @@ async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
     assert!(text.contains("partly verified"), "{text}");
 }
 
-/// The sink and the topic keep their names, so only the receipts' cluster ID distinguishes this from a recreated topic.
+/// The sink and the topic keep their names, so only the receipts' cluster ID distinguishes this
+/// from a recreated topic.
 async fn events_in_a_former_cluster_are_not_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let topic = history.topics.name("order");

@@ -1,9 +1,11 @@
-//! Tests a publication with an intentional row filter and column list. The rows that it filters out are not events, so
-//! streaming, `resend`, `verify`, `recover` and polling must all ignore them.
+//! Tests a publication with an intentional row filter and column list. The rows that it filters out
+//! are not events, so streaming, `resend`, `verify`, `recover` and polling must all ignore them.
 //!
-//! `create_outbox` creates the table, with the columns listed below and `created_at`, and a publication. That publication and the slot have
-//! the database's name. `database.insert` takes an aggregate type, an aggregate ID and a number `N`, and writes an event of the type
-//! `happened` with the payload `{"n": N}`. A `Reader` keeps all records that it has read, so its counts are totals.
+//! `create_outbox` creates the table, with the columns listed below and `created_at`, and a
+//! publication. That publication and the slot have the database's name. `database.insert` takes an
+//! aggregate type, an aggregate ID and a number `N`, and writes an event of the type `happened`
+//! with the payload `{"n": N}`. A `Reader` keeps all records that it has read, so its counts are
+//! totals.
 
 use super::*;
 use crate::support::{Reader, Server, Topics, deduplicated_texts, kafka_brokers, wait_until};
@@ -28,7 +30,8 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     topics.create("order", 1, 1, &[]).await;
     let settings = Settings::new(&database, &topics);
 
-    // `init` does not alter the publication's number of columns or its row filter, and `check` describes both without an error.
+    // `init` does not alter the publication's number of columns or its row filter, and `check`
+    // describes both without an error.
     let published = "SELECT array_length(attnames, 1) || rowfilter FROM pg_publication_tables";
     let before = sql.value(published).await;
     Relay::init(&settings, &database.admin_url());
@@ -63,13 +66,14 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     assert_eq!(reader.read_to_end().len(), 6);
     assert!(relay.terminate().await.success());
 
-    // `pgoutbox verify` compares the processed rows with the topic, and must count only those three as events. First edit the stopped
-    // relay's stored progress, so that it covers every row.
+    // `pgoutbox verify` compares the processed rows with the topic, and must count only those three
+    // as events. First edit the stopped relay's stored progress, so that it covers every row.
     record_all_rows_as_processed(&database).await;
     let (passed, report) = verify(&settings, &[]);
     assert!(passed && report["events"] == 3, "{report:#}");
 
-    // The slot is dropped with three rows pending. Only row 7 is an event, so only it is counted and sent.
+    // The slot is dropped with three rows pending. Only row 7 is an event, so only it is counted
+    // and sent.
     write(6..=8).await;
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     let output = Relay::command(&settings, "recover", &[]);

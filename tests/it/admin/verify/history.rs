@@ -1,6 +1,8 @@
-//! Provides the fixture for tests of `verify` on an outbox whose events were relayed under a series of configurations.
+//! Provides the fixture for tests of `verify` on an outbox whose events were relayed under a series
+//! of configurations.
 //!
-//! Events are identified by the number `n` in their payload, and topics by the suffix that follows the test's own prefix.
+//! Events are identified by the number `n` in their payload, and topics by the suffix that follows
+//! the test's own prefix.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +19,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Creates the table and these topics, each with one partition and one replica. It does not run `init`.
+    /// Creates the table and these topics, each with one partition and one replica. It does not run
+    /// `init`.
     pub(super) async fn new(server: Server, topic_suffixes: &[&str]) -> Self {
         let database = Database::create(server, "history").await;
         database.create_outbox().await;
@@ -53,13 +56,15 @@ impl History {
     pub(super) async fn write_and_relay(&self, settings: &Settings, numbers: RangeInclusive<u32>) {
         let mut relay = Relay::streaming(settings).await;
         self.write("order", numbers).await;
-        // The relay confirms a position only after it has stored the receipts of the events before it.
+        // The relay confirms a position only after it has stored the receipts of the events before
+        // it.
         self.database.wait_confirmed(self.database.wal_end().await).await;
         assert!(relay.terminate().await.success());
     }
 
-    /// Moves the slot past the pending events, so that they get neither a Kafka record nor a receipt. It also edits the stored
-    /// progress to count their rows as processed, so that no backfill sends them.
+    /// Moves the slot past the pending events, so that they get neither a Kafka record nor a
+    /// receipt. It also edits the stored progress to count their rows as processed, so that no
+    /// backfill sends them.
     pub(super) async fn lose_pending(&self) {
         let slot = self.database.name();
         let advance =
@@ -83,9 +88,11 @@ impl History {
         assert!(relay.terminate().await.success());
     }
 
-    /// Asserts that `verify` succeeds, with no fix and no record that lacks a row. Returns its JSON and its text.
+    /// Asserts that `verify` succeeds, with no fix and no record that lacks a row. Returns its JSON
+    /// and its text.
     ///
-    /// `verify` requires a record only for a processed row, so all rows are first recorded as processed.
+    /// `verify` requires a record only for a processed row, so all rows are first recorded as
+    /// processed.
     pub(super) async fn assert_verify_passes(&self, settings: &Settings) -> (Value, String) {
         record_all_rows_as_processed(&self.database).await;
         let (passed, report) = verify(settings, &[]);

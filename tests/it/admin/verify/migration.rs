@@ -1,11 +1,13 @@
-//! Tests `verify --migration`, which compares the records that Debezium wrote with those that pgoutbox would write for the
-//! same rows. It must work before `init` has run.
+//! Tests `verify --migration`, which compares the records that Debezium wrote with those that
+//! pgoutbox would write for the same rows. It must work before `init` has run.
 //!
-//! These tests produce records in Debezium's formats themselves. The Debezium parity tests cover recordings of real ones.
-//! In a report, `with_row` and `without_row` count the sampled records whose outbox row does or does not exist.
+//! These tests produce records in Debezium's formats themselves. The Debezium parity tests cover
+//! recordings of real ones. In a report, `with_row` and `without_row` count the sampled records
+//! whose outbox row does or does not exist.
 //!
-//! `database.insert` takes an aggregate type, an aggregate ID and a number `N`. It writes the payload `{"n": N}`, and `happened` in the
-//! column `type`. `Settings::new` has one route, to a topic per aggregate type, with the default headers `id` and `eventType`.
+//! `database.insert` takes an aggregate type, an aggregate ID and a number `N`. It writes the
+//! payload `{"n": N}`, and `happened` in the column `type`. `Settings::new` has one route, to a
+//! topic per aggregate type, with the default headers `id` and `eventType`.
 
 use std::time::Duration;
 
@@ -37,11 +39,13 @@ const MIDNIGHT_MS: i64 = 1_767_312_000_000;
 struct Fixture {
     database: Database,
     topics: Topics,
-    /// A configuration that matches the default [`DebeziumRecord`], which has no `eventType` header.
+    /// A configuration that matches the default [`DebeziumRecord`], which has no `eventType`
+    /// header.
     settings: Settings,
 }
 
-/// A record to produce. By default, it is encoded as Kafka Connect's `StringConverter` would encode it.
+/// A record to produce. By default, it is encoded as Kafka Connect's `StringConverter` would encode
+/// it.
 struct DebeziumRecord {
     /// The event's number, from 1, which is also in its payload.
     n: u32,
@@ -51,7 +55,8 @@ struct DebeziumRecord {
 }
 
 impl Fixture {
-    /// Creates an outbox with `event_count` events of one key, and an empty topic with six partitions and one replica.
+    /// Creates an outbox with `event_count` events of one key, and an empty topic with six
+    /// partitions and one replica.
     async fn with_events(server: Server, event_count: u32) -> Self {
         let database = Database::create(server, "migration").await;
         database.create_outbox().await;
@@ -68,7 +73,8 @@ impl Fixture {
         Self { database, topics, settings }
     }
 
-    /// Produces a record for every row, after `change` has edited it. It chooses partitions as the Java client does.
+    /// Produces a record for every row, after `change` has edited it. It chooses partitions as the
+    /// Java client does.
     async fn produce(&self, change: impl Fn(&mut DebeziumRecord)) {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.topics.brokers()).set("partitioner", "murmur2");
@@ -96,7 +102,8 @@ impl Fixture {
     }
 }
 
-/// Adds the event type as the header `kind`, and encodes the record as `JsonConverter` does without schemas.
+/// Adds the event type as the header `kind`, and encodes the record as `JsonConverter` does without
+/// schemas.
 fn encode_as_json(draft: &mut DebeziumRecord) {
     draft.headers.push(("kind", "happened".to_owned()));
     let headers = draft.headers.iter_mut().map(|(_, value)| value);
@@ -110,8 +117,8 @@ fn verify_migration(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     verify(settings, &[&["--migration"], arguments].concat())
 }
 
-/// Formats each difference as the number of records, the part that differs, the setting to change and its advised value.
-/// A missing field is shown as `-`.
+/// Formats each difference as the number of records, the part that differs, the setting to change
+/// and its advised value. A missing field is shown as `-`.
 fn differences(report: &Value) -> Vec<String> {
     let line = |difference: &Value| {
         let [part, setting, fix] =
@@ -145,8 +152,9 @@ async fn equal_records_pass_and_nothing_is_created(server: Server) {
 async fn each_difference_names_a_fix_that_removes_it(server: Server) {
     let fixture = Fixture::with_events(server, 7).await;
     fixture.produce(encode_as_json).await;
-    // Unlike the fixture's settings, these send the header `eventType`. All seven records differ in each way listed below. That includes
-    // the partition, because the quoted key has another hash.
+    // Unlike the fixture's settings, these send the header `eventType`. All seven records differ in
+    // each way listed below. That includes the partition, because the quoted key has another
+    // hash.
     let settings = Settings::new(&fixture.database, &fixture.topics);
     let (passed, report) = verify_migration(&settings, &[]);
     let expected = [
@@ -168,8 +176,8 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
 
     let text = verify_as_text(&settings, &["--migration"]);
     assert!(text.contains("fix: set `routes[0].converters.key` to `json`"), "{text}");
-    // Neither form of the report reveals a key, a header value or a payload. The last two texts are the payload's member name `n`, with
-    // and without JSON escaping.
+    // Neither form of the report reveals a key, a header value or a payload. The last two texts are
+    // the payload's member name `n`, with and without JSON escaping.
     for content in ["private-key", "happened", "n\\\"", "\"n\""] {
         assert!(!format!("{text}{report}").contains(content), "{content} in {text}{report}");
     }
@@ -245,7 +253,8 @@ async fn records_are_found_although_the_topic_is_wrong(server: Server) {
 
 async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
     let fixture = Fixture::with_events(server, 6).await;
-    // Only the record of event 3, at 00:03, differs. A comparison fails if its sample includes that record.
+    // Only the record of event 3, at 00:03, differs. A comparison fails if its sample includes that
+    // record.
     fixture
         .produce(|draft| {
             if draft.n == 3 {
@@ -258,7 +267,8 @@ async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
         let (passed, report) = verify_migration(&fixture.settings, arguments);
         (passed, report["with_row"].as_u64().unwrap())
     };
-    // The samples are, in turn: all events, 4 to 6, 5 and 6, 1 and 2 (because `--until` is exclusive), and only event 3.
+    // The samples are, in turn: all events, 4 to 6, 5 and 6, 1 and 2 (because `--until` is
+    // exclusive), and only event 3.
     assert_eq!(passed_and_sample_size(&[]), (false, 6));
     assert_eq!(passed_and_sample_size(&["--sample", "3"]), (true, 3));
     assert_eq!(passed_and_sample_size(&["--since", "2026-01-02 00:05"]), (true, 2));
@@ -282,7 +292,8 @@ async fn large_rows_are_all_compared(server: Server) {
     assert!(passed && report["with_row"] == 12, "{report:#}");
 }
 
-/// Serial IDs also occur in other applications' topics, so a matching ID does not prove that a record is from this outbox.
+/// Serial IDs also occur in other applications' topics, so a matching ID does not prove that a
+/// record is from this outbox.
 async fn a_serial_id_alone_does_not_link_another_topic(server: Server) {
     let fixture = Fixture::with_events(server, 2).await;
     let sql = fixture.database.sql();
@@ -313,7 +324,8 @@ async fn plain_verify_matches_encoded_ids_and_keys(server: Server) {
     let mut reader = Reader::new(&fixture.topics);
     assert!(reader.read_count(1)[0].header("id").unwrap().starts_with("{\"schema\""));
     assert!(relay.terminate().await.success());
-    // Event 2 counts as processed but is never sent. Event 1 must be recognized despite its encoding.
+    // Event 2 counts as processed but is never sent. Event 1 must be recognized despite its
+    // encoding.
     fixture.database.insert("order", "a", 2).await;
     record_all_rows_as_processed(&fixture.database).await;
     let (_, report) = verify(&settings, &[]);

@@ -1,14 +1,16 @@
-//! Tests that receipts never hide a real loss from `verify`, and that the `resend` that it advises sends little besides the
-//! lost events.
+//! Tests that receipts never hide a real loss from `verify`, and that the `resend` that it advises
+//! sends little besides the lost events.
 //!
-//! The fixture `History` has an outbox and the given topics, and runs a relay only during a method call. Each test writes
-//! ranges of numbered events, and loses some: by recreating their topic, or with `lose_pending`, which advances the slot
-//! past them. The `assert_…` methods run `verify`, and return its report as JSON and as text. There, `elsewhere.found`
-//! counts the events that are in another topic than the current route's.
+//! The fixture `History` has an outbox and the given topics, and runs a relay only during a method
+//! call. Each test writes ranges of numbered events, and loses some: by recreating their topic, or
+//! with `lose_pending`, which advances the slot past them. The `assert_…` methods run `verify`, and
+//! return its report as JSON and as text. There, `elsewhere.found` counts the events that are in
+//! another topic than the current route's.
 //!
-//! `route_to` returns settings that send every event to one topic. `write` takes an aggregate type and only inserts the events, each with
-//! its own key. `write_and_relay` inserts events of the type `order`, and runs a relay until it has delivered everything that is pending.
-//! `advised_commands` extracts the fixes' commands from a report's text, and `history.resend` runs such commands.
+//! `route_to` returns settings that send every event to one topic. `write` takes an aggregate type
+//! and only inserts the events, each with its own key. `write_and_relay` inserts events of the type
+//! `order`, and runs a relay until it has delivered everything that is pending. `advised_commands`
+//! extracts the fixes' commands from a report's text, and `history.resend` runs such commands.
 
 use serde_json::{Value, json};
 
@@ -25,14 +27,16 @@ on_postgres!(
     many_lost_events_are_selected_by_type_and_time,
 );
 
-/// Returns the report's causes of missing events with their counts, without those whose count is zero.
+/// Returns the report's causes of missing events with their counts, without those whose count is
+/// zero.
 pub(super) fn missing_causes(report: &Value) -> Value {
     let mut causes = report["missing_causes"].as_object().expect("the causes").clone();
     causes.retain(|_, count| *count != 0);
     Value::Object(causes)
 }
 
-/// Replaces the stored outcome of every receipt. `outcome` is an SQL expression of the old one, which is called `old`.
+/// Replaces the stored outcome of every receipt. `outcome` is an SQL expression of the old one,
+/// which is called `old`.
 async fn edit_receipts(history: &History, outcome: &str) {
     // The column `outcomes` holds a JSON array as UTF-8 bytes.
     let update = format!(
@@ -49,13 +53,15 @@ async fn a_recreated_topic_has_lost_its_events(server: Server) {
     history.init(&settings);
     history.write_and_relay(&settings, 1..=3).await;
     history.recreate_topic("order").await;
-    // In the new topic, event 4 gets offset 0, which the receipt of event 1 also names. It must not be mistaken for event 1.
+    // In the new topic, event 4 gets offset 0, which the receipt of event 1 also names. It must not
+    // be mistaken for event 1.
     history.write_and_relay(&settings, 4..=4).await;
 
     let (report, _) = history.assert_missing_count(&settings, 3).await;
     assert_eq!(missing_causes(&report), json!({"lost_from_topic": 3}));
 
-    // Renaming the sink or changing its broker list must not be mistaken for a move to another cluster.
+    // Renaming the sink or changing its broker list must not be mistaken for a move to another
+    // cluster.
     let broker = history.topics.brokers();
     let renamed = settings
         .with("sinks", json!({"renamed": {"kafka": {"brokers": [broker, broker]}}}))
@@ -84,14 +90,15 @@ async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
     history.write_and_relay(&settings, 1..=3).await;
     history.recreate_topic("order").await;
 
-    // The receipts name the same brokers with another cluster ID, as they would after the cluster was erased and rebuilt.
+    // The receipts name the same brokers with another cluster ID, as they would after the cluster
+    // was erased and rebuilt.
     edit_receipts(&history, r#"jsonb_set(old, '{cluster,id}', '"erased"')"#).await;
     let (report, text) = history.assert_missing_count(&settings, 3).await;
     assert_eq!(missing_causes(&report), json!({"uncertain_cluster": 3}));
     assert!(text.contains("cannot tell a loss from a change of cluster"), "{text}");
 
-    // Release 0.6.0 stored no cluster in its receipts. Such a receipt is still enough to find event 4, even after the route has changed,
-    // so only events 1 to 3 are missing.
+    // Release 0.6.0 stored no cluster in its receipts. Such a receipt is still enough to find event
+    // 4, even after the route has changed, so only events 1 to 3 are missing.
     history.write_and_relay(&settings, 4..=4).await;
     edit_receipts(&history, "old - 'cluster'").await;
     for settings in [settings, history.route_to("new")] {
@@ -100,8 +107,8 @@ async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
     }
 }
 
-/// An event that was only printed never reached Kafka. In release 0.6.0, a trial could take over a relay's slot and print
-/// its events. A sink named `stdout` leaves the same receipts.
+/// An event that was only printed never reached Kafka. In release 0.6.0, a trial could take over a
+/// relay's slot and print its events. A sink named `stdout` leaves the same receipts.
 async fn events_that_were_only_printed_are_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let settings = history.route_to("order");
@@ -127,7 +134,8 @@ async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
     history.write_and_relay(&settings, 2..=3).await;
     history.recreate_topic("order").await;
 
-    // All three events are lost from `order`, and resending them to another topic does not change that.
+    // All three events are lost from `order`, and resending them to another topic does not change
+    // that.
     let redirect = format!("pgoutbox resend --all --topic {}", history.topics.name("rebuild"));
     history.resend(&settings, &[redirect]).await;
     history.assert_missing_count(&settings, 3).await;
@@ -144,7 +152,8 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     history.write("order", 8..=11).await;
     history.lose_pending().await;
 
-    // Events 1 to 4 and 8 to 11 are lost. The three events between them are in the old topic, and must not be resent.
+    // Events 1 to 4 and 8 to 11 are lost. The three events between them are in the old topic, and
+    // must not be resent.
     let (report, text) = history.assert_missing_count(&new, 8).await;
     assert_eq!(missing_causes(&report), json!({"no_receipt": 8}));
 
@@ -160,13 +169,15 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     assert!(text.contains("1 record from a replay with `pgoutbox resend`\n"), "{text}");
 }
 
-/// The advised `resend` lists at most 50 events by their IDs, so it must select these 60 by their aggregate type and time.
+/// The advised `resend` lists at most 50 events by their IDs, so it must select these 60 by their
+/// aggregate type and time.
 async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let history = History::new(server, &["order", "payment"]).await;
     // The default route sends each aggregate type to its own topic.
     let settings = Settings::new(&history.database, &history.topics);
     history.init(&settings);
-    // The 60 payments up to event 70 are lost with their topic. The orders between them and the later payment are not.
+    // The 60 payments up to event 70 are lost with their topic. The orders between them and the
+    // later payment are not.
     history.write("payment", 1..=30).await;
     history.write("order", 31..=40).await;
     history.write("payment", 41..=70).await;
@@ -178,6 +189,7 @@ async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let (_, text) = history.assert_missing_count(&settings, 60).await;
     history.resend(&settings, &advised_commands(&text)).await;
     history.assert_verify_passes(&settings).await;
-    // Each of the 73 events has exactly one record, so the resend has sent nothing but the lost events.
+    // Each of the 73 events has exactly one record, so the resend has sent nothing but the lost
+    // events.
     assert_eq!(Reader::new(&history.topics).read_to_end().len(), 73, "{text}");
 }

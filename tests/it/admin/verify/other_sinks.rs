@@ -1,7 +1,8 @@
-//! Tests that `verify` reports the events that it cannot check, because their route leads to a sink other than Kafka.
+//! Tests that `verify` reports the events that it cannot check, because their route leads to a sink
+//! other than Kafka.
 //!
-//! The fixture `History` creates an outbox and the named topics. Its settings have one Kafka sink, called `events`, and it
-//! gives the event with the number `n` the aggregate ID `key{n}`.
+//! The fixture `History` creates an outbox and the named topics. Its settings have one Kafka sink,
+//! called `events`, and it gives the event with the number `n` the aggregate ID `key{n}`.
 
 use serde_json::json;
 
@@ -16,7 +17,8 @@ async fn an_event_for_another_kind_of_sink_makes_the_result_partly_verified(serv
         {"match": {"aggregate_id": "key1"}, "sink": "printed"},
         {"sink": "events", "topic": history.topics.name("order")},
     ]);
-    // Start from the fixture's settings for the topic `order`, add a stdout sink, and replace the routes.
+    // Start from the fixture's settings for the topic `order`, add a stdout sink, and replace the
+    // routes.
     let settings = history
         .route_to("order")
         .with("sinks.printed", json!({"stdout": {}}))
@@ -25,7 +27,8 @@ async fn an_event_for_another_kind_of_sink_makes_the_result_partly_verified(serv
     history.write_and_relay(&settings, 1..=3).await;
 
     let (report, text) = history.assert_verify_passes(&settings).await;
-    // `not_read` counts, by sink, the events that `verify` cannot read back. Event 1 went to stdout, and events 2 and 3 to Kafka.
+    // `not_read` counts, by sink, the events that `verify` cannot read back. Event 1 went to
+    // stdout, and events 2 and 3 to Kafka.
     assert_eq!(report["not_read"], json!({"printed": 1}), "{text}");
     assert!(text.contains("partly verified: 2 events found in Kafka"), "{text}");
 }

@@ -1,13 +1,16 @@
-//! Tests `verify` on different kinds of outbox tables: with quoted names, polled, and without a transaction ID column.
+//! Tests `verify` on different kinds of outbox tables: with quoted names, polled, and without a
+//! transaction ID column.
 //!
-//! The helper `verify` returns whether the command succeeded, and its JSON report. The command expects only processed rows in Kafka,
-//! and the open transactions of other tests on the shared server can keep a relay from recording its rows as processed. So the tests
-//! stop the relay, and advance its stored progress themselves with `record_all_rows_as_processed`.
+//! The helper `verify` returns whether the command succeeded, and its JSON report. The command
+//! expects only processed rows in Kafka, and the open transactions of other tests on the shared
+//! server can keep a relay from recording its rows as processed. So the tests stop the relay, and
+//! advance its stored progress themselves with `record_all_rows_as_processed`.
 //!
-//! `nonzero_counts` lists a report's deviations and legitimate absences, each with its count. A record is `unknown` if it has no row.
+//! `nonzero_counts` lists a report's deviations and legitimate absences, each with its count. A
+//! record is `unknown` if it has no row.
 //!
-//! `database.insert` takes an aggregate type, an aggregate ID and an event number. Strings such as `a21v` only become part of the names of
-//! databases and topics.
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. Strings such as
+//! `a21v` only become part of the names of databases and topics.
 
 use serde_json::json;
 
@@ -43,7 +46,8 @@ async fn a_complete_topic_passes_despite_relay_crashes(server: Server) {
     for round in 1..=3 {
         database.sql().run(insert).await;
         reader.read_count(round * 1000);
-        // Unconfirmed events are redelivered, so the report may count any number of duplicates (`copies`).
+        // Unconfirmed events are redelivered, so the report may count any number of duplicates
+        // (`copies`).
         relay.kill();
         relay = Relay::streaming(&settings).await;
     }
@@ -90,7 +94,8 @@ async fn quoted_tables_are_compared(server: Server) {
     let settings = Settings::new(&database, &topics)
         .with("source.postgres.tables", tables)
         .with("routes.0.topic", topics.name("all"))
-        // Remove the default header `id`, so that `verify` must find each event's ID under another name.
+        // Remove the default header `id`, so that `verify` must find each event's ID under another
+        // name.
         .with("routes.0.headers", json!({"id": null, "Event Id": "${id}"}));
     Relay::init(&settings, &database.admin_url());
 
@@ -117,8 +122,8 @@ async fn quoted_tables_are_compared(server: Server) {
     // `public.outbox` has no column that records the insertion order, which the report notes.
     assert!(report["notes"][0].as_str().unwrap().contains("public.outbox"), "{report:#}");
 
-    // The records of two deleted rows become `unknown`. One of their IDs also occurs in `public.outbox`, whose row must
-    // not be mistaken for the deleted one.
+    // The records of two deleted rows become `unknown`. One of their IDs also occurs in
+    // `public.outbox`, whose row must not be mistaken for the deleted one.
     sql.run(&format!(r#"DELETE FROM "Sales Ops"."OutBox" WHERE "Id" = 7; DELETE FROM billing.outbox WHERE id = '{}'"#, id(2)))
         .await;
     let (_, report) = verify(&settings, &[]);
@@ -126,7 +131,8 @@ async fn quoted_tables_are_compared(server: Server) {
 }
 
 async fn polled_tables_are_compared(server: Server) {
-    // This creates the table `outbox`, its topic, and the settings of a relay that polls it by transaction ID.
+    // This creates the table `outbox`, its topic, and the settings of a relay that polls it by
+    // transaction ID.
     let outbox = PolledOutbox::create(server, "polledv").await;
     let PolledOutbox { database, topics, settings } = &outbox;
     // A second table is polled by its status column. It gets five events, and `outbox` gets three.
@@ -164,7 +170,8 @@ async fn polled_tables_are_compared(server: Server) {
         "{report:#}"
     );
 
-    // The unsent rows have the IDs 6 to 10. If one of them is marked without having been sent, it is missing.
+    // The unsent rows have the IDs 6 to 10. If one of them is marked without having been sent, it
+    // is missing.
     database.sql().run("UPDATE marked SET status = 'done' WHERE id = 7").await;
     let (passed, report) = verify(&settings, &[]);
     assert!(!passed && report["missing"]["examples"][0]["id"] == "7", "{report:#}");

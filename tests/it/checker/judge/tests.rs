@@ -1,17 +1,20 @@
-//! Tests on synthetic deliveries that `judge` detects each kind of violation, because the other tests rely on it to fail.
+//! Tests on synthetic deliveries that `judge` detects each kind of violation, because the other
+//! tests rely on it to fail.
 //!
-//! `judge` compares the deliveries with a `History`, the events that were committed or rolled back. Its last argument
-//! returns the messages that an event should produce.
+//! `judge` compares the deliveries with a `History`, the events that were committed or rolled back.
+//! Its last argument returns the messages that an event should produce.
 
 use uuid::Uuid;
 
 use super::{Content, Delivery, ExpectedMessage, Report, judge};
 use crate::checker::{Event, History};
 
-/// The aggregates `a` and `b` with three events each, one rolled-back row, and the deliveries of a correct relay.
+/// The aggregates `a` and `b` with three events each, one rolled-back row, and the deliveries of a
+/// correct relay.
 struct Fixture {
     history: History,
-    /// Indexes 0 to 5 initially hold a1, b1, a2, b2, a3 and b3. A delivery's `lane` is its topic and partition.
+    /// Indexes 0 to 5 initially hold a1, b1, a2, b2, a3 and b3. A delivery's `lane` is its topic
+    /// and partition.
     deliveries: Vec<Delivery>,
 }
 
@@ -92,7 +95,8 @@ fn identical_duplicates_are_counted_and_allowed_even_after_later_events() {
 #[test]
 fn a_key_whose_last_record_is_an_older_event_ends_stale() {
     let mut fixture = Fixture::new();
-    // Redeliver a2 after a3. The report calls it *stale*, because it is the last record of its key but not the newest event.
+    // Redeliver a2 after a3. The report calls it *stale*, because it is the last record of its key
+    // but not the newest event.
     fixture.redeliver(2);
     assert_eq!(fixture.judge().stale, [event("a", 2).id]);
     // Once a3 is redelivered too, as after a restart, the key ends on its newest event again.
@@ -153,7 +157,8 @@ fn an_event_with_two_destinations_must_reach_both_and_is_a_duplicate_in_neither(
         |event: &Event| ExpectedMessage { destination: "audit".to_owned(), ..expected(event) };
     let both = |event: &Event| vec![expected(event), audit(event)];
     let without_audit = judge(&fixture.history, &fixture.deliveries, both);
-    // An event counts as delivered only once it has reached both destinations, so all six are missing.
+    // An event counts as delivered only once it has reached both destinations, so all six are
+    // missing.
     assert_eq!((without_audit.delivered, without_audit.missing.len()), (0, 6));
 
     // Order is checked per destination: only `audit` gets a2 before a1.
@@ -186,7 +191,8 @@ fn events_of_different_keys_may_arrive_in_any_order() {
 #[test]
 fn a_key_that_changes_its_partition_is_reordered() {
     let mut fixture = Fixture::new();
-    // Move a3 to partition 1. Kafka does not order records across partitions, so a consumer could see it before a2.
+    // Move a3 to partition 1. Kafka does not order records across partitions, so a consumer could
+    // see it before a2.
     fixture.deliveries[4].lane.1 = 1;
     assert_eq!(fixture.judge().reordered, [event("a", 3).id]);
 }
@@ -196,7 +202,8 @@ fn a_key_value_or_header_that_differs_from_the_row_is_altered() {
     let changes: [fn(&mut Content); 4] = [
         |content| content.key = Some(b"c".to_vec()),
         |content| content.value = None,
-        // This is the same JSON as the payload, but without its space. Values must match byte for byte.
+        // This is the same JSON as the payload, but without its space. Values must match byte for
+        // byte.
         |content| content.value = Some(b"{\"n\":1}".to_vec()),
         |content| content.headers.clear(),
     ];

@@ -1,15 +1,18 @@
-//! Tests the `drop` command that a trial prints: it must remove what the trial has created, and nothing else.
+//! Tests the `drop` command that a trial prints: it must remove what the trial has created, and
+//! nothing else.
 //!
-//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
-//! file. A relay is identified by its slot name, even if it polls.
+//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured
+//! relay* has a configuration file. A relay is identified by its slot name, even if it polls.
 //!
-//! `OUTBOX_WITH_XID` creates an outbox that has the transaction ID column that polling needs. `Settings::stdout` configures a
-//! relay whose slot name is the database's name. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `OUTBOX_WITH_XID` creates an outbox that has the transaction ID column that polling needs.
+//! `Settings::stdout` configures a relay whose slot name is the database's name. The setting `mode`
+//! is `wal` to stream from a slot, or `table` to poll.
 //!
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `database.confirmed()`
-//! returns the `confirmed_flush_lsn` of the relay's slot, or `None` if that slot does not exist. `code_spans` returns the parts
-//! of a text that are between backticks. `database_with` creates a database and runs the given SQL in it, and `count_rows` takes
-//! whatever follows `FROM` in its query.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`. `database.confirmed()` returns the `confirmed_flush_lsn` of the relay's slot, or
+//! `None` if that slot does not exist. `code_spans` returns the parts of a text that are between
+//! backticks. `database_with` creates a database and runs the given SQL in it, and `count_rows`
+//! takes whatever follows `FROM` in its query.
 
 use super::{OUTBOX_WITH_XID, count_rows, database_with, start_trial, stop_and_get_output};
 use crate::support::{Database, Relay, Server, Settings, code_spans, kafka_brokers, wait_until};
@@ -22,7 +25,8 @@ on_postgres!(
     a_trial_that_cannot_poll_creates_nothing,
 );
 
-/// A subquery with one row for each publication, schema, slot or index that a trial can have created.
+/// A subquery with one row for each publication, schema, slot or index that a trial can have
+/// created.
 const TRIAL_OBJECTS: &str = "(
     SELECT FROM pg_publication
     UNION ALL SELECT FROM pg_namespace WHERE nspname = 'pgoutbox'
@@ -100,7 +104,8 @@ async fn the_printed_command_fails_once_a_configured_relay_uses_the_trials_slot_
     let (has_succeeded, output) =
         run_printed_command(&database, &format!("{command} --force")).await;
     assert!(!has_succeeded && output.contains("has a configuration file"), "{output}");
-    // A relay has one row under its slot name, and another with the suffix `/state`. Both must remain.
+    // A relay has one row under its slot name, and another with the suffix `/state`. Both must
+    // remain.
     assert_eq!(count_rows(&database, "pgoutbox.relay").await, 2);
 }
 
@@ -116,7 +121,8 @@ async fn the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_create
     assert!(has_succeeded, "{output}");
     assert_eq!(count_rows(&database, "pg_publication").await, 1);
 
-    // Another client's slot has the same name as a polling trial, and must survive that trial's removal.
+    // Another client's slot has the same name as a polling trial, and must survive that trial's
+    // removal.
     let slot = database.name();
     let foreign_slot = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
     database.sql().run(&foreign_slot).await;

@@ -1,17 +1,22 @@
-//! Tests that a trial does not silently take events from another reader, whose slot name or status column it shares.
+//! Tests that a trial does not silently take events from another reader, whose slot name or status
+//! column it shares.
 //!
-//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
-//! file. A relay's *name* here is its slot name, which identifies its stored state even if it polls. A *preview* is a trial
-//! that only runs `SELECT` queries and stores nothing.
+//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured
+//! relay* has a configuration file. A relay's *name* here is its slot name, which identifies its
+//! stored state even if it polls. A *preview* is a trial that only runs `SELECT` queries and stores
+//! nothing.
 //!
-//! `database.insert` takes an event's aggregate type, aggregate ID and number. The assertions compare these numbers.
+//! `database.insert` takes an event's aggregate type, aggregate ID and number. The assertions
+//! compare these numbers.
 //!
-//! `printed_until_event` waits until the trial has printed the given event, and returns the numbers of all that it has printed.
-//! `database.confirmed()` returns the confirmed position of the slot that is named after the database. `OUTBOX_WITH_STATUS` is
-//! polled by setting its column `processed_at`, and `OUTBOX_WITH_XID` by reading its transaction ID column.
+//! `printed_until_event` waits until the trial has printed the given event, and returns the numbers
+//! of all that it has printed. `database.confirmed()` returns the confirmed position of the slot
+//! that is named after the database. `OUTBOX_WITH_STATUS` is polled by setting its column
+//! `processed_at`, and `OUTBOX_WITH_XID` by reading its transaction ID column.
 //!
-//! `start_trial` takes further command-line options, and waits until the trial reads the outbox. A trial's default slot and publication
-//! are both named `pgoutbox`. `count_rows` takes the SQL that follows `SELECT count(*) FROM`.
+//! `start_trial` takes further command-line options, and waits until the trial reads the outbox. A
+//! trial's default slot and publication are both named `pgoutbox`. `count_rows` takes the SQL that
+//! follows `SELECT count(*) FROM`.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, database_with,
@@ -64,7 +69,8 @@ impl ProductionRelay {
         format!("--slot {}", self.database.name())
     }
 
-    /// Waits for `expected_count` records in Kafka, and returns the numbers of all delivered events, without duplicates.
+    /// Waits for `expected_count` records in Kafka, and returns the numbers of all delivered
+    /// events, without duplicates.
     fn wait_for_delivered(&self, expected_count: usize) -> Vec<u32> {
         let mut reader = Reader::new(&self.topics);
         reader.read_count(expected_count);
@@ -72,11 +78,13 @@ impl ProductionRelay {
     }
 }
 
-/// Removes the field `deployment`, which release 0.6.0 did not write, from the stored state. The field says whether a trial or a
-/// configured relay owns the state. Without it, a trial has to infer the owner from the receipts of the delivered events.
+/// Removes the field `deployment`, which release 0.6.0 did not write, from the stored state. The
+/// field says whether a trial or a configured relay owns the state. Without it, a trial has to
+/// infer the owner from the receipts of the delivered events.
 ///
-/// Despite the column's name, the state is the JSON document in `resend`, in the row `<slot>/state`. The relay expects `epoch` to
-/// be the ID of the transaction that last wrote that row, so the statement updates it too.
+/// Despite the column's name, the state is the JSON document in `resend`, in the row
+/// `<slot>/state`. The relay expects `epoch` to be the ID of the transaction that last wrote that
+/// row, so the statement updates it too.
 async fn make_state_look_like_an_earlier_release(database: &Database) {
     let sql = "UPDATE pgoutbox.relay SET resend = resend - 'deployment', epoch = pg_current_xact_id()::text::bigint
                WHERE slot LIKE '%/state'";
@@ -137,7 +145,8 @@ async fn a_configured_relay_stops_a_printing_trial_that_has_its_name(server: Ser
 async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(server: Server) {
     let production = ProductionRelay::initialized(server, "table").await;
     let database = &production.database;
-    // With the database's name as the aggregate type, the trial's default topic is unique to this test.
+    // With the database's name as the aggregate type, the trial's default topic is unique to this
+    // test.
     database.insert(database.name(), "a", 1).await;
     let options = format!("--poll {} --kafka {}", production.slot_option(), kafka_brokers());
     let line = format!("exec pgoutbox run --url {} {options}", database.admin_url());
@@ -153,7 +162,8 @@ async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(serve
     assert!(!cancelled.whole_log().contains(READING_STARTED_LINE));
     assert_eq!(database.sql().value(state).await, state_before);
 
-    // `--yes` skips the pause and its "Continuing in" message. The trial must not suggest dropping the configured relay's state.
+    // `--yes` skips the pause and its "Continuing in" message. The trial must not suggest dropping
+    // the configured relay's state.
     let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), no_input);
     confirmed.wait_for_log(&["sent", "1 event"]).await;
     confirmed.interrupt();
@@ -191,7 +201,8 @@ async fn a_printing_trial_resumes_from_its_state_of_an_earlier_release(server: S
     }
 }
 
-/// Without receipts, nothing shows who wrote the state, so the trial must assume that a configured relay did.
+/// Without receipts, nothing shows who wrote the state, so the trial must assume that a configured
+/// relay did.
 async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_position(
     server: Server,
 ) {
@@ -227,8 +238,9 @@ async fn a_trial_does_not_add_a_table_to_a_relays_publication(server: Server) {
     assert_eq!(count_rows(&database, "pg_publication_tables WHERE tablename = 'outbox'").await, 0);
 }
 
-/// The relay has not delivered an event yet, so the only receipt is from the first trial, which suggests that a trial still owns
-/// the state. The second trial must notice the running relay anyway, and fall back to a preview.
+/// The relay has not delivered an event yet, so the only receipt is from the first trial, which
+/// suggests that a trial still owns the state. The second trial must notice the running relay
+/// anyway, and fall back to a preview.
 async fn a_running_relay_of_an_earlier_release_is_not_mistaken_for_the_preceding_trial(
     server: Server,
 ) {
@@ -268,8 +280,9 @@ async fn init_after_a_printing_trial_reports_the_printed_rows_as_skipped_or_send
         let init = Relay::command(&settings, "init", &options);
         assert!(init.status.success(), "{init:?}");
         let _relay = Relay::streaming(&settings).await;
-        // Event 1 preceded the trial, and event 2 was printed by it. `--existing` decides whether those two rows are sent. Event 3 came
-        // after the trial, and is sent in either case.
+        // Event 1 preceded the trial, and event 2 was printed by it. `--existing` decides whether
+        // those two rows are sent. Event 3 came after the trial, and is sent in either
+        // case.
         if existing == "send" {
             assert_eq!(production.wait_for_delivered(3), [1, 2, 3], "{mode}");
         } else {

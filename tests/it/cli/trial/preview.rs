@@ -1,12 +1,15 @@
-//! Tests the read-only preview, in which a trial finds new rows with plain queries and stores nothing in the database.
-//! A trial falls back to it if, for example, its role has only the `SELECT` privilege.
+//! Tests the read-only preview, in which a trial finds new rows with plain queries and stores
+//! nothing in the database. A trial falls back to it if, for example, its role has only the
+//! `SELECT` privilege.
 //!
-//! `database.insert` takes an aggregate type, a key and the event's number. `printed_until_event` waits for one event, and
-//! returns the numbers of all printed so far. The last argument of `start_trial_at` has further command-line options.
+//! `database.insert` takes an aggregate type, a key and the event's number. `printed_until_event`
+//! waits for one event, and returns the numbers of all printed so far. The last argument of
+//! `start_trial_at` has further command-line options.
 //!
-//! The relay's role, slot and publication are all named after the test's database. `relay_url` logs in as that role, which has
-//! `REPLICATION` but initially no table privileges. `OUTBOX_WITH_STATUS` has a serial `id` and the status column `processed_at`,
-//! and `OUTBOX_WITH_XID` has a transaction ID column instead. `small_unless_soak(a, b)` returns `b` in the longer soak runs, and
+//! The relay's role, slot and publication are all named after the test's database. `relay_url` logs
+//! in as that role, which has `REPLICATION` but initially no table privileges. `OUTBOX_WITH_STATUS`
+//! has a serial `id` and the status column `processed_at`, and `OUTBOX_WITH_XID` has a transaction
+//! ID column instead. `small_unless_soak(a, b)` returns `b` in the longer soak runs, and
 //! `a` otherwise.
 
 use std::fs;
@@ -35,8 +38,8 @@ on_postgres!(
 );
 on_each_postgres!(late_commits_and_savepoints_are_shown_and_updates_are_not);
 
-/// Alternatives for the outbox's last column in `CREATE TABLE`. They make the preview order rows by a serial column, by
-/// `created_at`, or by no column.
+/// Alternatives for the outbox's last column in `CREATE TABLE`. They make the preview order rows by
+/// a serial column, by `created_at`, or by no column.
 const ORDER_COLUMN_VARIANTS: [&str; 3] =
     [", seq bigserial", ", created_at timestamptz NOT NULL DEFAULT now()", ""];
 
@@ -49,7 +52,8 @@ async fn grant_only_select(database: &Database) {
     database.sql().run(&grants).await;
 }
 
-/// Restricts the relay's role to `SELECT`, and starts a trial with these further command-line `options`, which may be empty.
+/// Restricts the relay's role to `SELECT`, and starts a trial with these further command-line
+/// `options`, which may be empty.
 async fn start_preview(database: &Database, options: &str) -> Relay {
     grant_only_select(database).await;
     let trial = start_trial_at(&database.relay_url(), options).await;
@@ -84,7 +88,8 @@ async fn a_role_with_only_select_sees_the_unprocessed_rows_and_then_the_new_ones
     assert_eq!(count_rows(&database, "pg_publication").await, 0);
 }
 
-/// This test starts its own server, because its open transactions would delay the slot creation of other tests.
+/// This test starts its own server, because its open transactions would delay the slot creation of
+/// other tests.
 async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     for order_column in ORDER_COLUMN_VARIANTS {
@@ -94,7 +99,8 @@ async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Serve
                                   aggregate_id text, type text, payload jsonb, tries int {order_column})"
         );
         database.sql().run(&outbox).await;
-        // Event 0 commits before the preview starts, and is never shown. Events 1 and 2 commit only after event 3.
+        // Event 0 commits before the preview starts, and is never shown. Events 1 and 2 commit only
+        // after event 3.
         database.insert("order", "a", 0).await;
         let open_before_start = database.connect().await;
         open_before_start.run(&format!("BEGIN; {}", insert_sql(1))).await;
@@ -119,8 +125,9 @@ async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Serve
     }
 }
 
-/// The preview remembers a limited number of rows, so that it can tell an update from an insert. The 51,000 existing rows exceed
-/// that limit. Even so, none of them may be sent after it is updated.
+/// The preview remembers a limited number of rows, so that it can tell an update from an insert.
+/// The 51,000 existing rows exceed that limit. Even so, none of them may be sent after it is
+/// updated.
 async fn a_broker_gets_only_new_rows(server: Server) {
     let database = database_with(server, OUTBOX_WITH_STATUS).await;
     let name = database.name();
@@ -132,7 +139,8 @@ async fn a_broker_gets_only_new_rows(server: Server) {
 
     let _trial = start_preview(&database, &format!("--kafka {}", kafka_brokers())).await;
     database.sql().run("UPDATE outbox SET processed_at = now() WHERE id IN (1, 51000)").await;
-    // The database's unique name serves as the aggregate type, so that the default route gives this test its own topic.
+    // The database's unique name serves as the aggregate type, so that the default route gives this
+    // test its own topic.
     database.insert(name, "a", 1).await;
 
     let mut reader = Reader::new(&Topics::named(&kafka_brokers(), &format!("outbox.event.{name}")));
@@ -151,7 +159,8 @@ async fn the_preview_works_through_a_pooler_and_follows_a_migration(server: Serv
     database.insert("order", "a", 1).await;
     printed_until_event(&mut trial, 1).await;
 
-    // The volatile default rewrites the table, which gives event 1 a new `xmin`. That event must not be printed again.
+    // The volatile default rewrites the table, which gives event 1 a new `xmin`. That event must
+    // not be printed again.
     let migration = "ALTER TABLE outbox ADD COLUMN token uuid DEFAULT gen_random_uuid()";
     database.sql().run(migration).await;
     database.insert("order", "a", 2).await;
@@ -240,7 +249,8 @@ async fn the_preview_works_on_a_standby(server: Server) {
     assert_eq!(printed_until_event(&mut trial, 2).await, [1, 3, 2]);
 }
 
-/// The preview waits longer after a slower scan, so the bound does not depend on the machine's speed.
+/// The preview waits longer after a slower scan, so the bound does not depend on the machine's
+/// speed.
 async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "trial").await;
@@ -267,7 +277,8 @@ async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server:
         let began = Instant::now();
         database.insert("order", "a", n).await;
         printed_until_event(&mut trial, n).await;
-        // The preview replaces its connection once a minute. Skip the measurement if that has ended the backend.
+        // The preview replaces its connection once a minute. Skip the measurement if that has ended
+        // the backend.
         if let Some((before, after)) = before.zip(cpu_seconds_of(&pid)) {
             cpu_seconds += after - before;
             elapsed_seconds += began.elapsed().as_secs_f64();

@@ -1,11 +1,14 @@
-//! Runs every `pgoutbox run --url` variant in the README, on a terminal and in a pipe, under each `wal_level`.
-//! None of these trials may change a row, or take an event from the outbox's existing reader.
+//! Runs every `pgoutbox run --url` variant in the README, on a terminal and in a pipe, under each
+//! `wal_level`. None of these trials may change a row, or take an event from the outbox's existing
+//! reader.
 //!
-//! `database.insert(aggregate_type, aggregate_id, N)` commits an event of the type `happened` with the payload `{"n": N}`.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits an event of the type `happened` with
+//! the payload `{"n": N}`.
 //!
-//! The existing reader is either the application's own poller, which sets `processed_at` in `OUTBOX_WITH_STATUS`, or a relay with a
-//! configuration file. The relay reads `OUTBOX_WITH_XID`, whose transaction ID column allows polling without updates.
-//! Both constants are the SQL that creates the table `outbox`.
+//! The existing reader is either the application's own poller, which sets `processed_at` in
+//! `OUTBOX_WITH_STATUS`, or a relay with a configuration file. The relay reads `OUTBOX_WITH_XID`,
+//! whose transaction ID column allows polling without updates. Both constants are the SQL that
+//! creates the table `outbox`.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, event_number_in,
@@ -49,7 +52,8 @@ async fn trials_are_harmless_under_wal_level_minimal() {
         .await;
 }
 
-/// Runs all trials beside both kinds of existing reader. `relay_mode` is `wal` if the relay streams, or `table` if it polls.
+/// Runs all trials beside both kinds of existing reader. `relay_mode` is `wal` if the relay
+/// streams, or `table` if it polls.
 async fn assert_trials_are_harmless(server_settings: &[(&str, &str)], relay_mode: &str) {
     let postgres = PrivatePostgres::start(Server::Oldest, server_settings).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "trial");
@@ -59,11 +63,13 @@ async fn assert_trials_are_harmless(server_settings: &[(&str, &str)], relay_mode
     run_beside_a_configured_relay(&postgres, &trials, relay_mode).await;
 }
 
-/// Runs the trials on an outbox whose own poller has not sent any row yet. Every row must stay pending and unchanged.
+/// Runs the trials on an outbox whose own poller has not sent any row yet. Every row must stay
+/// pending and unchanged.
 async fn run_beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_STATUS).await;
-    // With the database's name as the aggregate type, the default topic or queue is unique to this test.
+    // With the database's name as the aggregate type, the default topic or queue is unique to this
+    // test.
     database.insert(database.name(), "a", 0).await;
     fail_on_updates_and_deletes(&database).await;
 
@@ -73,7 +79,8 @@ async fn run_beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial])
         trial.stop_after_event(running, n).await;
     }
 
-    // The initial row and each trial's row are pending, and the primary key is still the only index.
+    // The initial row and each trial's row are pending, and the primary key is still the only
+    // index.
     assert_eq!(
         count_rows(&database, "outbox WHERE processed_at IS NULL").await as usize,
         trials.len() + 1
@@ -82,8 +89,9 @@ async fn run_beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial])
     assert_eq!(count_rows(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
 }
 
-/// Runs the trials beside a relay with the default slot name. The relay is stopped during each trial, which gives the trial
-/// a chance to take over its position. The relay must still deliver every event.
+/// Runs the trials beside a relay with the default slot name. The relay is stopped during each
+/// trial, which gives the trial a chance to take over its position. The relay must still deliver
+/// every event.
 async fn run_beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial], mode: &str) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_XID).await;
@@ -145,7 +153,8 @@ impl Trial {
         trials
     }
 
-    /// Starts the trial and waits until it reads. On a terminal, it presses Enter, which accepts the default of any prompt.
+    /// Starts the trial and waits until it reads. On a terminal, it presses Enter, which accepts
+    /// the default of any prompt.
     async fn start(&self, database: &Database) -> Relay {
         let line = format!("pgoutbox run --url {} {}", database.admin_url(), self.options);
         let mut running = if self.is_on_terminal {
@@ -161,7 +170,8 @@ impl Trial {
     /// Waits until the trial has printed or sent the event `n`, and stops it as a user would.
     async fn stop_after_event(&self, mut running: Relay, n: u32) {
         if self.prints_events {
-            // Match the event type and the end of the payload `{"n": …}`, whether or not its quotes are escaped.
+            // Match the event type and the end of the payload `{"n": …}`, whether or not its quotes
+            // are escaped.
             running.wait_for_log(&["happened", &format!(r#"": {n}}}"#)]).await;
         } else {
             running.wait_for_log(&["sent", "1 event"]).await;
@@ -173,7 +183,8 @@ impl Trial {
         }
         assert!(running.wait_exit().await.success(), "{}", running.log());
         let output = running.whole_log();
-        // The trial must say what it leaves in the database, and must not have asked a question whose default answer is yes.
+        // The trial must say what it leaves in the database, and must not have asked a question
+        // whose default answer is yes.
         assert!(output.contains("This trial leaves") && !output.contains("[Y/n]"), "{output}");
     }
 }

@@ -1,12 +1,15 @@
-//! Measures how deleting expired rows affects concurrent inserts. It compares a single `DELETE`, the batches of
-//! `pgoutbox clean` and dropping a partition, and prints the results. `make test-soak` uses a million rows.
+//! Measures how deleting expired rows affects concurrent inserts. It compares a single `DELETE`,
+//! the batches of `pgoutbox clean` and dropping a partition, and prints the results. `make
+//! test-soak` uses a million rows.
 //!
-//! `with_retention` makes rows expire after one minute. `clean` runs `pgoutbox clean` with further arguments, and returns its JSON
-//! report on the outbox. `small_unless_soak` returns its first value in a normal run, and its second under `make test-soak`.
+//! `with_retention` makes rows expire after one minute. `clean` runs `pgoutbox clean` with further
+//! arguments, and returns its JSON report on the outbox. `small_unless_soak` returns its first
+//! value in a normal run, and its second under `make test-soak`.
 //!
-//! The report has the number of deleted `rows`, and the names of the dropped `partitions`. `CREATE_EXPIRED_PARTITION` creates the
-//! partition `outbox_old`, which receives all expired rows. The string that is passed when a `Database` or `Topics` is created is
-//! only a label within its unique name.
+//! The report has the number of deleted `rows`, and the names of the dropped `partitions`.
+//! `CREATE_EXPIRED_PARTITION` creates the partition `outbox_old`, which receives all expired rows.
+//! The string that is passed when a `Database` or `Topics` is created is only a label within its
+//! unique name.
 
 use std::time::Duration;
 
@@ -37,7 +40,8 @@ struct DeletionMetrics {
     dead_rows: usize,
 }
 
-/// The writers enforce the limit with a `lock_timeout` of one second. The measured latencies are only printed.
+/// The writers enforce the limit with a `lock_timeout` of one second. The measured latencies are
+/// only printed.
 async fn deleting_many_rows_never_blocks_a_writer_for_a_second(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "on")]).await;
     let rows = small_unless_soak(20_000, 1_000_000);
@@ -71,8 +75,8 @@ async fn deleting_many_rows_never_blocks_a_writer_for_a_second(server: Server) {
     }
 }
 
-/// Creates an outbox with `rows` expired rows, and measures `delete` while the writers insert new ones.
-/// `partition_flags` is passed to `init`, and is either empty or `--partitioned`.
+/// Creates an outbox with `rows` expired rows, and measures `delete` while the writers insert new
+/// ones. `partition_flags` is passed to `init`, and is either empty or `--partitioned`.
 async fn measure_deletion(
     postgres: &PrivatePostgres,
     rows: usize,
@@ -110,7 +114,8 @@ async fn measure_deletion(
     let mut insert_latencies = writers.join_all().await.concat();
     insert_latencies.sort();
 
-    // Count the dead tuples before any query reads the table, because a read would prune some of them.
+    // Count the dead tuples before any query reads the table, because a read would prune some of
+    // them.
     sql.run("CREATE EXTENSION pgstattuple").await;
     let dead_in_partitions = "SELECT sum(dead_tuple_count) FROM pg_partition_tree('outbox') AS leaf, pgstattuple(leaf.relid)
                 WHERE leaf.isleaf";
@@ -134,7 +139,8 @@ async fn measure_deletion(
     }
 }
 
-/// Inserts rows until the table `is_over` exists, and returns each insert's latency. Panics after a lock wait of 1 s.
+/// Inserts rows until the table `is_over` exists, and returns each insert's latency. Panics after a
+/// lock wait of 1 s.
 async fn insert_until_stopped(sql: Sql) -> Vec<Duration> {
     let mut latencies = Vec::new();
     sql.run("SET lock_timeout = '1s'").await;

@@ -1,13 +1,16 @@
-//! Tests retention on an outbox with daily partitions, which the relay creates in advance and drops once they have expired.
+//! Tests retention on an outbox with daily partitions, which the relay creates in advance and drops
+//! once they have expired.
 //!
-//! Rows expire after one minute. `clean` runs that command with further arguments, and returns its JSON report on the
-//! outbox, or null if the command leaves the table alone.
+//! Rows expire after one minute. `clean` runs that command with further arguments, and returns its
+//! JSON report on the outbox, or null if the command leaves the table alone.
 //!
-//! In that report, `partitions` lists the dropped partitions, `in_use` lists those that a lock kept from being dropped, and
-//! `overdue` counts the expired rows that are kept. The descriptions of waits call a daily partition a *day*.
+//! In that report, `partitions` lists the dropped partitions, `in_use` lists those that a lock kept
+//! from being dropped, and `overdue` counts the expired rows that are kept. The descriptions of
+//! waits call a daily partition a *day*.
 //!
-//! `expect_finding_and_get_fix` asserts that `pgoutbox check` has one finding with the given severity and words. The string that
-//! is passed when a `Database` or `Topics` is created is only a label within its unique name.
+//! `expect_finding_and_get_fix` asserts that `pgoutbox check` has one finding with the given
+//! severity and words. The string that is passed when a `Database` or `Topics` is created is only a
+//! label within its unique name.
 
 use serde_json::json;
 
@@ -28,7 +31,8 @@ on_postgres!(
     drop_removes_the_partition_functions_and_the_next_init_restores_them,
 );
 
-/// Creates a partitioned outbox, and returns settings with retention. `mode` is `wal` to stream or `table` to poll.
+/// Creates a partitioned outbox, and returns settings with retention. `mode` is `wal` to stream or
+/// `table` to poll.
 async fn init_partitioned_outbox(database: &Database, topics: &Topics, mode: &str) -> Settings {
     let settings = with_retention(Settings::new(database, topics));
     let settings = settings.with("source.postgres.mode", mode);
@@ -38,7 +42,8 @@ async fn init_partitioned_outbox(database: &Database, topics: &Topics, mode: &st
     settings
 }
 
-/// Creates the expired partition `outbox_old` and its rows in one transaction, because the relay would drop it while empty.
+/// Creates the expired partition `outbox_old` and its rows in one transaction, because the relay
+/// would drop it while empty.
 async fn create_expired_partition_with_rows(database: &Database, count: usize) {
     database.sql().run(&format!("{CREATE_EXPIRED_PARTITION}; {}", expired_rows_sql(count))).await;
 }
@@ -58,7 +63,8 @@ async fn a_partition_is_dropped_once_it_is_processed_without_blocking_writers(se
         let settings = init_partitioned_outbox(&database, &topics, mode).await;
         let mut relay = Relay::streaming(&settings).await;
 
-        // While the broker is frozen, no partition is dropped, and the rows are reported as overdue.
+        // While the broker is frozen, no partition is dropped, and the rows are reported as
+        // overdue.
         let broker_index = 0;
         kafka.signal(broker_index, "STOP");
         create_expired_partition_with_rows(&database, 100).await;
@@ -104,7 +110,8 @@ async fn insert_until_stopped(sql: Sql) {
     }
 }
 
-/// The relay's role does not own the table, so it creates partitions through a function that `init` installs.
+/// The relay's role does not own the table, so it creates partitions through a function that `init`
+/// installs.
 async fn the_relay_creates_partitions_in_advance_and_alerts_if_it_cannot(server: Server) {
     let database = Database::create(server, "ahead").await;
     let topics = Topics::new(&kafka_brokers(), "ahead");

@@ -48,8 +48,8 @@ async fn watermills_subscribers_cause_a_warning(server: Server) {
     assert!(!check(&settings).await.findings("warning").concat().contains(WARNING));
 }
 
-/// Adds the `framework`'s `columns` to the outbox, which make each new row unfinished. Asserts that a delivered, expired row is deleted
-/// only after an update with the assignment `finish`.
+/// Adds the `framework`'s `columns` to the outbox, which make each new row unfinished. Asserts that
+/// a delivered, expired row is deleted only after an update with the assignment `finish`.
 async fn assert_kept_until_finished(server: Server, columns: &str, finish: &str, framework: &str) {
     let database = database_with_outbox(server, "unfinished").await;
     database.sql().run(&format!("ALTER TABLE outbox {columns}")).await;

@@ -1,8 +1,8 @@
 //! Tests retention on schemas, tables and columns whose names must be quoted in SQL.
 //!
-//! The relay reads an existing table, and a partitioned one that `init` creates. `RETENTION_PERIOD` is one minute, so rows that
-//! are two days old are deleted soon after their delivery. The string that is passed when a `Database` or `Topics` is created is
-//! only a label within its unique name.
+//! The relay reads an existing table, and a partitioned one that `init` creates. `RETENTION_PERIOD`
+//! is one minute, so rows that are two days old are deleted soon after their delivery. The string
+//! that is passed when a `Database` or `Topics` is created is only a label within its unique name.
 
 use serde_json::json;
 
@@ -35,7 +35,8 @@ async fn expired_rows_are_deleted_from_tables_whose_names_need_quoting(server: S
         .with("source.postgres.tables", json!([existing_table, &partitioned_table]));
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
 
-    // The script of `init --print` must quote the names too, and succeed although its objects already exist.
+    // The script of `init --print` must quote the names too, and succeed although its objects
+    // already exist.
     let partitioned_only =
         settings.clone().with("source.postgres.tables", json!([partitioned_table]));
     let script =
@@ -59,6 +60,7 @@ async fn expired_rows_are_deleted_from_tables_whose_names_need_quoting(server: S
         (sql.value(count_remaining_rows).await.as_deref() == Some("0")).then_some(())
     })
     .await;
-    // `clean` runs `pgoutbox clean`, and returns its JSON report on the first table. `rows` is how many it would delete.
+    // `clean` runs `pgoutbox clean`, and returns its JSON report on the first table. `rows` is how
+    // many it would delete.
     assert_eq!(clean(&settings, &["--dry-run"])["rows"], 0);
 }

@@ -1,13 +1,15 @@
-//! Tests which expired rows retention deletes from an unpartitioned outbox, and how it reports those that it must keep.
+//! Tests which expired rows retention deletes from an unpartitioned outbox, and how it reports
+//! those that it must keep.
 //!
-//! In the report of `clean`, `rows` counts the deleted rows, and `overdue` the expired rows that are kept, except for parked
-//! events. Each entry of `held_back` has a number of `rows`, who needs them (`by`), and a `fix`.
-//! The helper `clean` runs `pgoutbox clean` with extra arguments, and returns that report for the first table.
-//! `with_retention` keeps rows for one minute, and `code_spans` extracts the backquoted commands from a fix.
+//! In the report of `clean`, `rows` counts the deleted rows, and `overdue` the expired rows that
+//! are kept, except for parked events. Each entry of `held_back` has a number of `rows`, who needs
+//! them (`by`), and a `fix`. The helper `clean` runs `pgoutbox clean` with extra arguments, and
+//! returns that report for the first table. `with_retention` keeps rows for one minute, and
+//! `code_spans` extracts the backquoted commands from a fix.
 //!
-//! `insert_expired_rows` inserts the given number of rows, with aggregate IDs that count from 1. The setting `mode` is `wal` to
-//! stream from a slot, or `table` to poll. The string that is passed when a `Database` or `Topics` is created is only a label
-//! within its unique name.
+//! `insert_expired_rows` inserts the given number of rows, with aggregate IDs that count from 1.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. The string that is passed
+//! when a `Database` or `Topics` is created is only a label within its unique name.
 
 use serde_json::json;
 
@@ -32,7 +34,8 @@ on_postgres!(
     a_row_referenced_by_a_foreign_key_is_kept_and_reported
 );
 
-/// While the broker is frozen, no expired row is deleted, and the relay warns about that exactly once.
+/// While the broker is frozen, no expired row is deleted, and the relay warns about that exactly
+/// once.
 async fn undelivered_rows_are_not_deleted(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     for mode in ["wal", "table"] {
@@ -79,7 +82,8 @@ async fn undelivered_rows_are_not_deleted(server: Server) {
     }
 }
 
-/// Without a transaction ID column, a row counts as processed only once all older transactions have ended.
+/// Without a transaction ID column, a row counts as processed only once all older transactions have
+/// ended.
 async fn rows_are_deleted_once_an_older_open_transaction_has_ended(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
@@ -94,8 +98,9 @@ async fn rows_are_deleted_once_an_older_open_transaction_has_ended(server: Serve
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     insert_expired_rows(&database, 5).await;
     relay.wait_for_log(&["keeping expired rows", "the open transaction of pid"]).await;
-    // `published_at` is when the relay last stored its progress. Wait until it has stored none for a while, to prove that the
-    // end of the open transaction alone makes it record the rows as processed.
+    // `published_at` is when the relay last stored its progress. Wait until it has stored none for
+    // a while, to prove that the end of the open transaction alone makes it record the rows as
+    // processed.
     let progress_is_idle =
         "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
     wait_until("nothing more to be noted", async || database.sql().value(progress_is_idle).await)
@@ -198,7 +203,8 @@ async fn a_row_that_a_parked_event_needs_is_kept(server: Server) {
     assert!(report["held_back"][0]["by"].as_str().unwrap().contains("parked"), "{report}");
 }
 
-/// `init` runs before retention is configured, so the role lacks `DELETE`. Each fix must work as printed.
+/// `init` runs before retention is configured, so the role lacks `DELETE`. Each fix must work as
+/// printed.
 async fn check_reports_a_missing_delete_privilege_or_timestamp_column(server: Server) {
     let database = database_with_outbox(server, "cleancheck").await;
     let topics = Topics::new(&kafka_brokers(), "cleancheck");
@@ -247,7 +253,8 @@ async fn a_row_referenced_by_a_foreign_key_is_kept_and_reported(server: Server) 
     assert_eq!(clean(&settings, &[])["held_back"][0]["rows"], 2);
 }
 
-/// A row is deleted only after it has been compared with the receipts, and that comparison waits for all older transactions to end.
+/// A row is deleted only after it has been compared with the receipts, and that comparison waits
+/// for all older transactions to end.
 async fn clean_names_the_open_transaction_that_holds_rows_back(server: Server) {
     let database = database_with_outbox(server, "open").await;
     database.sql().run("ALTER TABLE outbox ADD xid xid8 DEFAULT pg_current_xact_id()").await;

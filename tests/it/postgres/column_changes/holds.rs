@@ -1,8 +1,9 @@
-//! Tests migrations after which the relay cannot know where a value is. It must hold the table's events, and print a fix that
-//! releases them with one reload.
+//! Tests migrations after which the relay cannot know where a value is. It must hold the table's
+//! events, and print a fix that releases them with one reload.
 //!
-//! The outbox starts with its key in `order_id`, and the header `area` in `region`. Each migration also writes events.
-//! `assert_settled` compares their records, and `finish` those of the parked, scheduled and resent events.
+//! The outbox starts with its key in `order_id`, and the header `area` in `region`. Each migration
+//! also writes events. `assert_settled` compares their records, and `finish` those of the parked,
+//! scheduled and resent events.
 
 use serde_json::Value;
 
@@ -63,7 +64,8 @@ async fn a_header_column_dropped_in_one_tenant_holds_only_that_tenant(mut fixtur
     fixture.assert_resend_is_identical().await;
 }
 
-/// The application keeps writing each value under its usual name, so the migration also exchanges the existing rows' values.
+/// The application keeps writing each value under its usual name, so the migration also exchanges
+/// the existing rows' values.
 async fn swapped_names_hold_again_when_they_are_swapped_back(mut fixture: Fixture) {
     let swap = "ALTER TABLE $table RENAME order_id TO swapping;
                 ALTER TABLE $table RENAME region TO order_id;
@@ -92,7 +94,8 @@ async fn a_reused_name_holds_until_the_operator_chooses_a_column(mut fixture: Fi
     fixture.migrate("ALTER TABLE $table ADD order_id text DEFAULT 'unrelated'").await;
     let fix = fixture.end_deployment_with_hold("is ambiguous").await;
 
-    // The key stays in the renamed column. The fix's second choice has that column's name, and an entry for `former_columns`.
+    // The key stays in the renamed column. The fix's second choice has that column's name, and an
+    // entry for `former_columns`.
     let (_, second_choice) = fix.split_once("if it is now in").expect(&fix);
     let spans = code_spans(second_choice);
     fixture.replace_in_settings("order_id", &spans[0]);
@@ -137,7 +140,8 @@ async fn check_names_a_parked_event_that_will_hold_its_table(server: Server) {
     fixture.end_deployment().await;
 }
 
-/// Some migration tools rename a column by dropping it and adding another, without copying its values.
+/// Some migration tools rename a column by dropping it and adding another, without copying its
+/// values.
 async fn polling_waits_until_destroyed_values_are_filled_in(server: Server) {
     let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
     fixture.start().await;

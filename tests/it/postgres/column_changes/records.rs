@@ -33,7 +33,8 @@ impl Deliveries {
     }
 }
 
-/// Returns the record of the event with this ID. All its columns have different values, so that no mix-up goes unnoticed.
+/// Returns the record of the event with this ID. All its columns have different values, so that no
+/// mix-up goes unnoticed.
 pub(super) fn expected_record(id: u32, key: &str) -> Value {
     let event_type = format!("happened-{id}");
     json!({
@@ -60,7 +61,8 @@ pub(super) fn check_complete(delivered: &[Value], expected: &[Value]) -> Result<
     if missing.is_empty() { Ok(()) } else { Err(format!("missing events {missing:?}")) }
 }
 
-/// Asserts that exactly the expected records were delivered, in order within each key. Identical duplicates are allowed.
+/// Asserts that exactly the expected records were delivered, in order within each key. Identical
+/// duplicates are allowed.
 pub(super) fn assert_same_records(delivered: &[Value], expected: &[Value]) {
     for record in delivered {
         assert_eq!(Some(record), expected.iter().find(|it| it["id"] == record["id"]));

@@ -1,7 +1,8 @@
 //! Tests that the relay follows renamed columns without an operator.
 //!
-//! The outbox starts with its key in `order_id` and a header in `region`, and its route matches on `channel`. Each migration also
-//! writes events. `end_deployment` compares their records, and `finish` those of the parked, scheduled and resent events.
+//! The outbox starts with its key in `order_id` and a header in `region`, and its route matches on
+//! `channel`. Each migration also writes events. `end_deployment` compares their records, and
+//! `finish` those of the parked, scheduled and resent events.
 
 use tokio::task::block_in_place;
 
@@ -85,7 +86,8 @@ async fn former_columns_allows_a_name_before_its_migration(mut fixture: Fixture)
     fixture.finish().await;
 }
 
-/// A relay that is down never finds the names `job_id` and `task_id` in the catalog. The configuration stays unchanged.
+/// A relay that is down never finds the names `job_id` and `task_id` in the catalog. The
+/// configuration stays unchanged.
 async fn repeated_renames_a_new_type_and_a_rollback_are_followed(mut fixture: Fixture) {
     fixture.start().await;
     fixture.begin_deployment().await;
@@ -104,7 +106,8 @@ async fn repeated_renames_a_new_type_and_a_rollback_are_followed(mut fixture: Fi
     assert!(errors.is_empty(), "an old name is only a warning: {errors:?}");
 }
 
-/// The configuration changes in the same deployment, so the older rows lack the name that `columns` and `order_by` have.
+/// The configuration changes in the same deployment, so the older rows lack the name that `columns`
+/// and `order_by` have.
 async fn an_unused_column_with_the_default_name_never_becomes_the_key(mut fixture: Fixture) {
     fixture.sql.run("ALTER TABLE outbox ADD aggregate_id text DEFAULT 'unused'").await;
     fixture.paste_table_setting("order_by: [order_id]");
@@ -118,7 +121,8 @@ async fn an_unused_column_with_the_default_name_never_becomes_the_key(mut fixtur
     fixture.finish().await;
 }
 
-/// A dropped, a generated and an unlisted column precede the key, which is the last column of the table's partition.
+/// A dropped, a generated and an unlisted column precede the key, which is the last column of the
+/// table's partition.
 async fn columns_are_followed_although_streamed_rows_omit_or_reorder_others(mut fixture: Fixture) {
     let publication = fixture.database.name();
     let setup = format!(
@@ -191,7 +195,8 @@ fn status_warns_of_old_name(fixture: &Fixture) -> bool {
     String::from_utf8_lossy(&output.stdout).contains(OLD_NAME_WARNING)
 }
 
-/// Restores a dump of the fixture's database, and points the application and the settings at the returned server.
+/// Restores a dump of the fixture's database, and points the application and the settings at the
+/// returned server.
 async fn restore_on_new_server(fixture: &mut Fixture) -> PrivatePostgres {
     let postgres = PrivatePostgres::start(Server::Newest, /* settings */ &[]).await;
     let cluster = postgres.cluster();

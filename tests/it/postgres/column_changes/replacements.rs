@@ -1,7 +1,9 @@
-//! Tests migrations that add or replace columns without leaving any value in doubt, so that the relay must not hold an event.
+//! Tests migrations that add or replace columns without leaving any value in doubt, so that the
+//! relay must not hold an event.
 //!
-//! The outbox starts with its key in `order_id`. Each migration also writes events. `end_deployment` compares their records, and
-//! `finish` those of the parked, scheduled and resent events.
+//! The outbox starts with its key in `order_id`. Each migration also writes events.
+//! `end_deployment` compares their records, and `finish` those of the parked, scheduled and resent
+//! events.
 
 use serde_json::json;
 
@@ -35,7 +37,8 @@ async fn an_optional_header_column_is_added_and_renamed_in_one_tenant(mut fixtur
 }
 
 async fn a_key_and_an_id_are_replaced_without_a_hold(mut fixture: Fixture) {
-    // Expand: the application writes the key to both columns. An event that was parked before this would lack the new one.
+    // Expand: the application writes the key to both columns. An event that was parked before this
+    // would lack the new one.
     fixture.start_without_parked_events().await;
     fixture.begin_deployment().await;
     fixture.written_columns.insert("job_id", "/key");

@@ -1,12 +1,15 @@
-//! Tests connection strings that list several servers, and how the relay follows the primary through a failover.
+//! Tests connection strings that list several servers, and how the relay follows the primary
+//! through a failover.
 //!
-//! In the relay's status, `monitor.standbys[].copy` describes another server's copy of the slot. It is `synchronized`,
-//! `stale` for a slot that a former primary has kept, or `primary` if that server is a primary too.
+//! In the relay's status, `monitor.standbys[].copy` describes another server's copy of the slot. It
+//! is `synchronized`, `stale` for a slot that a former primary has kept, or `primary` if that
+//! server is a primary too.
 //!
-//! The relay's role, slot and publication are all named after the test's database. The role's password is `relay`.
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`.
-//! `start_failover_standby` starts a standby that synchronizes the primary's slots, and adds it to the primary's
-//! `synchronized_standby_slots`. The tests clear that setting, so that the stream does not wait for the standby.
+//! The relay's role, slot and publication are all named after the test's database. The role's
+//! password is `relay`. `database.insert(aggregate_type, aggregate_id, N)` commits event number N,
+//! whose payload is `{"n": N}`. `start_failover_standby` starts a standby that synchronizes the
+//! primary's slots, and adds it to the primary's `synchronized_standby_slots`. The tests clear that
+//! setting, so that the stream does not wait for the standby.
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings};
@@ -25,7 +28,8 @@ on_postgres!(
 
 const PORT_QUERY: &str = "SELECT current_setting('port')";
 
-/// Opens an SQL connection and a replication connection. Returns the port of the server that each reached, or its error.
+/// Opens an SQL connection and a replication connection. Returns the port of the server that each
+/// reached, or its error.
 async fn connected_ports(url: &str) -> [Result<u16, String>; 2] {
     let separate_password = None;
     let settings = ConnectionSettings::parse(url, separate_password).unwrap();
@@ -64,7 +68,8 @@ async fn both_connections_choose_their_server_by_target_session_attrs(server: Se
             "postgres://{name}:relay@127.0.0.1:{standby_port},localhost:{primary_port}/{name}{target}"
         )
     };
-    // The URL lists the standby first. Unlike libpq, the relay looks for the primary if `target_session_attrs` is not set.
+    // The URL lists the standby first. Unlike libpq, the relay looks for the primary if
+    // `target_session_attrs` is not set.
     for (target, port) in [
         ("", primary_port),
         ("?target_session_attrs=any", standby_port),
@@ -77,7 +82,8 @@ async fn both_connections_choose_their_server_by_target_session_attrs(server: Se
         assert_eq!(connected_ports(&url(target)).await, [Ok(port), Ok(port)], "{target}");
     }
 
-    // Without a primary, the error names both servers. After the promotion, the former standby is chosen.
+    // Without a primary, the error names both servers. After the promotion, the former standby is
+    // chosen.
     postgres.kill();
     for result in connected_ports(&url("")).await {
         let error = result.unwrap_err();
@@ -99,7 +105,8 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     let database = Database::create(server, "list").await;
     let name = database.name();
     let port = database.cluster().port();
-    // `hush-hush` is the wrong password. Nothing listens on port 1, so trying the second server would give a connection error.
+    // `hush-hush` is the wrong password. Nothing listens on port 1, so trying the second server
+    // would give a connection error.
     let url = format!("postgres://{name}:hush-hush@127.0.0.1:{port},127.0.0.1:1/{name}");
     for result in connected_ports(&url).await {
         let error = result.unwrap_err();
@@ -108,8 +115,8 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     }
 }
 
-/// Failover slots need PostgreSQL 17. With an empty `synchronized_standby_slots`, the relay can deliver an event that the
-/// standby never receives.
+/// Failover slots need PostgreSQL 17. With an empty `synchronized_standby_slots`, the relay can
+/// deliver an event that the standby never receives.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
@@ -161,8 +168,8 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     assert_eq!(relay.exit_status(), None);
 }
 
-/// A server's shutdown waits for its walsender. The relay must notice the shutdown, although the next server in its
-/// connection string still accepts connections.
+/// A server's shutdown waits for its walsender. The relay must notice the shutdown, although the
+/// next server in its connection string still accepts connections.
 async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     let mut primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
@@ -177,13 +184,15 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     let settings = Settings::new(&database, &topics).with("source.postgres.url", url);
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
-    // Write WAL without an event, so that the walsender has unconfirmed WAL to wait for when the shutdown begins.
+    // Write WAL without an event, so that the walsender has unconfirmed WAL to wait for when the
+    // shutdown begins.
     database.sql().run("CREATE TABLE busy (x int)").await;
     let stop = tokio::task::block_in_place(|| primary.stop("fast"));
     assert!(stop.has_stopped, "no end after {:?}", stop.took);
 }
 
-/// A primary and a standby that synchronizes its slots. The relay's URL lists both, and reaches the primary through a proxy.
+/// A primary and a standby that synchronizes its slots. The relay's URL lists both, and reaches the
+/// primary through a proxy.
 struct FailoverPair {
     primary: PrivatePostgres,
     standby: PrivatePostgres,
@@ -213,8 +222,9 @@ impl FailoverPair {
         Self { primary, standby, database, proxy, settings }
     }
 
-    /// Waits until the relay reports `state` for the standby's copy of the slot. PostgreSQL keeps a new copy temporary
-    /// until the primary's slot has advanced, so each attempt writes WAL that lets the slot advance.
+    /// Waits until the relay reports `state` for the standby's copy of the slot. PostgreSQL keeps a
+    /// new copy temporary until the primary's slot has advanced, so each attempt writes WAL
+    /// that lets the slot advance.
     async fn wait_for_slot_copy(&self, relay: &Relay, state: &str) {
         wait_until(&format!("a {state} copy"), async || {
             self.database.sql().run("SELECT pg_current_xact_id(), pg_log_standby_snapshot()").await;
@@ -227,7 +237,8 @@ impl FailoverPair {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_active_and_the_standby_instance_both_leave_a_frozen_primary() {
     let pair = FailoverPair::start().await;
-    // The long timeout keeps the frozen connections open, so each instance must notice the new primary by checking the other host.
+    // The long timeout keeps the frozen connections open, so each instance must notice the new
+    // primary by checking the other host.
     let settings = pair.settings.clone().with("source.postgres.wal_sender_timeout", "10m");
     let mut first = Relay::streaming(&settings).await;
     let mut second = Relay::start(&settings.with_free_http_port());
@@ -252,7 +263,8 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
     pair.wait_for_slot_copy(&relay, "synchronized").await;
     assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).has_stopped);
     pair.standby.promote().await;
-    // Create the physical slot `old`, through which the former primary will replicate from the new one.
+    // Create the physical slot `old`, through which the former primary will replicate from the new
+    // one.
     let new_primary = pair.standby.cluster();
     new_primary
         .connect("postgres")
@@ -267,8 +279,9 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
         .start_again_with(&[&conninfo, "--primary_slot_name=old", "--hot_standby_feedback=on"])
         .await;
 
-    // The relay drops a stale slot only so that PostgreSQL can create a synchronized copy in its place. While `sync_replication_slots` is
-    // off, that would not happen, so the relay only reports the slot.
+    // The relay drops a stale slot only so that PostgreSQL can create a synchronized copy in its
+    // place. While `sync_replication_slots` is off, that would not happen, so the relay only
+    // reports the slot.
     let is_stale = |status: &serde_json::Value| status["monitor"]["standbys"][0]["copy"] == "stale";
     relay.wait_status("a stale slot", is_stale).await;
     assert_eq!(relay.metric("pgoutbox_slot_unsynchronized_standbys", &[]).await, Some(1.0));

@@ -1,11 +1,14 @@
-//! Tests `aws_iam`: where the relay finds AWS credentials, and the RDS login tokens that it signs with them.
+//! Tests `aws_iam`: where the relay finds AWS credentials, and the RDS login tokens that it signs
+//! with them.
 //!
-//! Every endpoint is a mock on loopback. Each access key ID names its source, such as `ENV`, `FILE`, `POD` or `ASSUMED`, so a
-//! token shows which credentials signed it. Every secret contains `hush`, which must never be printed.
+//! Every endpoint is a mock on loopback. Each access key ID names its source, such as `ENV`,
+//! `FILE`, `POD` or `ASSUMED`, so a token shows which credentials signed it. Every secret contains
+//! `hush`, which must never be printed.
 //!
-//! The mock STS returns the key `ASSUMED` for `AssumeRole` and `WEB` for a web identity, and refuses the role `denied`. As a
-//! container endpoint, the mock returns `POD` at `/pod`, and expired credentials at `/expired`. Its instance metadata has the key
-//! `INSTANCE`. The only web identity or container token that it accepts is `hush-token`.
+//! The mock STS returns the key `ASSUMED` for `AssumeRole` and `WEB` for a web identity, and
+//! refuses the role `denied`. As a container endpoint, the mock returns `POD` at `/pod`, and
+//! expired credentials at `/expired`. Its instance metadata has the key `INSTANCE`. The only web
+//! identity or container token that it accepts is `hush-token`.
 //!
 //! An argument of `json!({})` is the `aws_iam` setting with all of its defaults.
 
@@ -34,7 +37,8 @@ struct Fixture {
     aws: HttpMock,
     /// The relay's HTTP proxy, which rejects every request.
     proxy: HttpMock,
-    /// A mock RDS endpoint without a database behind it, which records each login token and then refuses the connection.
+    /// A mock RDS endpoint without a database behind it, which records each login token and then
+    /// refuses the connection.
     rds: MockRds,
     home: TempDir,
 }
@@ -57,7 +61,8 @@ impl Fixture {
         path.to_str().unwrap().to_owned()
     }
 
-    /// Builds a `pgoutbox` command that uses the mocks, and inherits no environment variable from the test process.
+    /// Builds a `pgoutbox` command that uses the mocks, and inherits no environment variable from
+    /// the test process.
     fn command(&self, subcommand: &str, config: &str, environment: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
         command
@@ -83,8 +88,9 @@ impl Fixture {
             .to_string()
     }
 
-    /// Runs `check` with `iam` as its `aws_iam` setting. Returns the ID of the access key that signed the login token, or the
-    /// command's output as the error if it never tried to log in.
+    /// Runs `check` with `iam` as its `aws_iam` setting. Returns the ID of the access key that
+    /// signed the login token, or the command's output as the error if it never tried to log
+    /// in.
     async fn signing_key_id(
         &self,
         iam: Value,
@@ -123,7 +129,8 @@ async fn a_profile_may_have_keys_a_role_or_a_process() {
     for (profile, key) in [("default", "FILE"), ("role", "ASSUMED"), ("process", "PROCESS")] {
         assert_eq!(fixture.signing_key_id(json!({}), &profile_env(profile)).await.unwrap(), key);
     }
-    // Only the profile `role` calls STS, and it signs that request with the keys of its source profile.
+    // Only the profile `role` calls STS, and it signs that request with the keys of its source
+    // profile.
     assert!(fixture.aws.take_requests()[0].contains("Credential=FILE/"));
     fixture.assert_check_fails(json!({}), &profile_env("broken"), "external process exited").await;
 }
@@ -175,7 +182,8 @@ async fn a_web_identity_token_goes_to_sts_in_the_body() {
         .await;
 }
 
-/// Amazon MSK shares this credential code, and refuses to re-authenticate a connection under another role session name.
+/// Amazon MSK shares this credential code, and refuses to re-authenticate a connection under
+/// another role session name.
 #[tokio::test]
 async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     let fixture = Fixture::new().await;
@@ -190,8 +198,8 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     let file = fixture.write_file("config", &profiles);
     let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE_ARN)];
     let profile_env = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
-    // Each case adds variables to the web identity's environment. It then has the expected access key ID, and the session name
-    // that STS must receive, which is `None` if STS is not called.
+    // Each case adds variables to the web identity's environment. It then has the expected access
+    // key ID, and the session name that STS must receive, which is `None` if STS is not called.
     for (variables, key, session_name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
         (vec![("AWS_PROFILE", "missing")], "WEB", Some("pgoutbox")),
@@ -285,7 +293,8 @@ async fn a_broken_profile_or_container_identity_does_not_fall_back_to_the_instan
 #[tokio::test]
 async fn sts_over_https_uses_the_proxy() {
     let fixture = Fixture::new().await;
-    // Any CA will do for `AWS_CA_BUNDLE`, and nothing listens at the STS address, because the proxy refuses the request before TLS begins.
+    // Any CA will do for `AWS_CA_BUNDLE`, and nothing listens at the STS address, because the proxy
+    // refuses the request before TLS begins.
     let certificates = Certificates::new("aws", "localhost");
     let authority = certificates.ca_certificate();
     let sts = format!("https://127.0.0.1:{}", free_port());
@@ -317,7 +326,8 @@ async fn throttled_credential_requests_are_retried_at_startup() {
         wait_until("further attempts", async || {
             assert_eq!(relay.exit_status(), None);
             requests += fixture.aws.take_requests().len();
-            // Several requests from a process that is still running show that it retries instead of exiting.
+            // Several requests from a process that is still running show that it retries instead of
+            // exiting.
             (requests >= 3).then_some(())
         })
         .await;
@@ -332,7 +342,8 @@ async fn sql_and_replication_connections_log_in_with_a_token_for_each_host() {
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
     let primary = MockRds::start(Some(database.cluster().port())).await;
-    // The first host refuses each login, so the relay continues with the second, which forwards to the real database.
+    // The first host refuses each login, so the relay continues with the second, which forwards to
+    // the real database.
     let servers = [&fixture.rds, &primary];
     let hosts = servers.map(|server| format!("127.0.0.1:{}", server.port));
     let name = database.name();
@@ -353,7 +364,8 @@ async fn sql_and_replication_connections_log_in_with_a_token_for_each_host() {
                 token.starts_with(&format!("{host}/?Action=connect&DBUser={name}&")),
                 "{token}"
             );
-            // The startup message consists of NUL-terminated names and values. Only a replication connection has this parameter.
+            // The startup message consists of NUL-terminated names and values. Only a replication
+            // connection has this parameter.
             is_replication_per_login.push(startup.contains("\0replication\0"));
         }
     }

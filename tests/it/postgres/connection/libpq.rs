@@ -1,9 +1,11 @@
-//! Tests that the relay's SQL and replication connections behave as psql does with the same connection string, environment
-//! and certificates. The exceptions are those that docs/connection-strings.md lists.
+//! Tests that the relay's SQL and replication connections behave as psql does with the same
+//! connection string, environment and certificates. The exceptions are those that
+//! docs/connection-strings.md lists.
 //!
-//! A *verdict* says whether a connection is refused, plain or encrypted. `expect_verdict` expects the same one from every
-//! client, and `expect_psql_and_relay` takes that of psql and then that of the relay. `$` expands to the clients' home
-//! directory, which holds the certificates, keys and certificate revocation lists (CRLs). The server has these roles:
+//! A *verdict* says whether a connection is refused, plain or encrypted. `expect_verdict` expects
+//! the same one from every client, and `expect_psql_and_relay` takes that of psql and then that of
+//! the relay. `$` expands to the clients' home directory, which holds the certificates, keys and
+//! certificate revocation lists (CRLs). The server has these roles:
 //!
 //! | Role | Rule in `pg_hba.conf` |
 //! |---|---|
@@ -14,13 +16,16 @@
 //! | `twofold` | `scram-sha-256` with TLS, and `trust` without it |
 //! | `exposed` | `password`, only without TLS |
 //!
-//! The first argument of `expect_psql_and_relay` has environment variables. Unexpected verdicts are collected, and fail the
-//! test in `assert_no_mismatches`. A `Leaf` describes a server certificate, which by default is issued by `$/ca.pem`.
+//! The first argument of `expect_psql_and_relay` has environment variables. Unexpected verdicts are
+//! collected, and fail the test in `assert_no_mismatches`. A `Leaf` describes a server certificate,
+//! which by default is issued by `$/ca.pem`.
 //!
-//! That directory has the CRLs `empty.crl`, `expired.crl` and `revoked.crl`, of which the last revokes every certificate. Each
-//! CRL is also in a folder of the same name, for `sslcrldir`. `client.pem` is the certificate of the role `certified`, and its
-//! key is in `client.key`, `client.der` and `encrypted.key`, whose passphrase is `hush`. `server.pem` and `server.key` belong to the
-//! server. By default, clients connect to `localhost` with the right password, and `""` adds no connection parameters to that.
+//! That directory has the CRLs `empty.crl`, `expired.crl` and `revoked.crl`, of which the last
+//! revokes every certificate. Each CRL is also in a folder of the same name, for `sslcrldir`.
+//! `client.pem` is the certificate of the role `certified`, and its key is in `client.key`,
+//! `client.der` and `encrypted.key`, whose passphrase is `hush`. `server.pem` and `server.key`
+//! belong to the server. By default, clients connect to `localhost` with the right password, and
+//! `""` adds no connection parameters to that.
 
 mod files;
 mod fixture;
@@ -43,8 +48,8 @@ async fn server_certificates_are_verified_as_in_psql() {
         alternatives,
         ..Leaf::valid_for_localhost()
     };
-    // Each certificate has a common name and subject alternative names. The verdicts are those of `verify-full` for the host
-    // `localhost` and for `127.0.0.1`.
+    // Each certificate has a common name and subject alternative names. The verdicts are those of
+    // `verify-full` for the host `localhost` and for `127.0.0.1`.
     for (leaf, by_name, by_address) in [
         (Leaf::valid_for_localhost(), Encrypted, Refused),
         (Leaf { is_version_1: true, ..with_names("localhost", &[]) }, Encrypted, Refused),
@@ -75,12 +80,14 @@ async fn server_certificates_are_verified_as_in_psql() {
     fixture.expect_verdict("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
     fixture.expect_verdict(VERIFY_CA, Refused).await;
     fixture.expect_verdict("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
-    // If verification fails under `prefer`, psql continues without TLS, whereas the relay warns and keeps TLS.
+    // If verification fails under `prefer`, psql continues without TLS, whereas the relay warns and
+    // keeps TLS.
     fixture
         .expect_psql_and_relay(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted)
         .await;
 
-    // OpenSSL mistakes a certificate with its issuer's subject for a self-signed one. The relay verifies it normally.
+    // OpenSSL mistakes a certificate with its issuer's subject for a self-signed one. The relay
+    // verifies it normally.
     fixture
         .install_server_certificate(&Leaf {
             has_issuers_subject: true,
@@ -122,7 +129,8 @@ async fn revocation_lists_and_default_files_are_used_as_in_psql() {
     fixture.expect_verdict_with_env(&[("PGSSLCRL", "$/revoked.crl")], VERIFY_FULL, Refused).await;
     fixture.expect_verdict_with_env(&[("PGSSLCRLDIR", "$/revoked")], VERIFY_FULL, Refused).await;
 
-    // A CRL at the default path applies once there is a root certificate, unless another CRL is named.
+    // A CRL at the default path applies once there is a root certificate, unless another CRL is
+    // named.
     fixture.files.copy("revoked.crl", ".postgresql/root.crl");
     fixture.expect_verdict("sslmode=require", Encrypted).await;
     fixture.expect_verdict(VERIFY_FULL, Refused).await;
@@ -251,7 +259,8 @@ async fn the_documented_differences_from_psql_exist() {
         ("user=twofold&password=wrong", Plain, Refused),
         // After falling back from TLS, the relay refuses to send a cleartext password.
         ("user=exposed", Plain, Refused),
-        // In psql, `ssl=true` weakens the mode to `require`. The relay still verifies the host name, which does not match.
+        // In psql, `ssl=true` weakens the mode to `require`. The relay still verifies the host
+        // name, which does not match.
         (&format!("{VERIFY_FULL}&host=127.0.0.1&ssl=true"), Encrypted, Refused),
         // Only the relay accepts a CA file that has the server's certificate, but no root.
         ("sslmode=verify-full&sslrootcert=$/server.pem", Refused, Encrypted),
@@ -262,7 +271,8 @@ async fn the_documented_differences_from_psql_exist() {
     fixture.assert_no_mismatches();
 }
 
-/// The relay runs as a separate process here, because `SSL_CERT_FILE` in its environment selects the system's CAs.
+/// The relay runs as a separate process here, because `SSL_CERT_FILE` in its environment selects
+/// the system's CAs.
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_without_a_root_file_trusts_the_system() {
     let fixture = Fixture::start().await;

@@ -1,11 +1,14 @@
-//! Tests the forms of a connection string, the sources of its defaults, and that a failed login never reveals a password.
+//! Tests the forms of a connection string, the sources of its defaults, and that a failed login
+//! never reveals a password.
 //!
-//! A test's role is named after its database, and has the password `relay`. SQLSTATE 28P01 is `invalid_password`.
-//! `connect_both` and `connection_failures` each try an SQL session and a replication connection, in that order.
+//! A test's role is named after its database, and has the password `relay`. SQLSTATE 28P01 is
+//! `invalid_password`. `connect_both` and `connection_failures` each try an SQL session and a
+//! replication connection, in that order.
 //!
-//! Both use the default application name `pgoutbox tests`. The first argument of a query only describes it in errors.
-//! `Relay::start_with` takes extra arguments and then environment variables. The string that `Database::create` takes is only a label in
-//! the database's name. A relay whose login fails at the start exits with code 1.
+//! Both use the default application name `pgoutbox tests`. The first argument of a query only
+//! describes it in errors. `Relay::start_with` takes extra arguments and then environment
+//! variables. The string that `Database::create` takes is only a label in the database's name. A
+//! relay whose login fails at the start exits with code 1.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -87,7 +90,8 @@ async fn a_wrong_password_fails_the_start_and_is_never_shown(server: Server) {
         assert_no_secrets(&text, &["hush-hush"]);
     }
 
-    // A password with an unescaped `/` spills into the rest of the URL. That is a configuration error, with exit code 2.
+    // A password with an unescaped `/` spills into the rest of the URL. That is a configuration
+    // error, with exit code 2.
     let (code, text) =
         exit_code_and_output(&settings_for_url(&database, &url.replace("hush", "hu/sh")), "run");
     assert_eq!(code, Some(2), "{text}");
@@ -95,7 +99,8 @@ async fn a_wrong_password_fails_the_start_and_is_never_shown(server: Server) {
     assert_no_secrets(&text, &["hu/sh", "sh-hu"]);
 }
 
-/// The connection string names only a service. The service file, the environment and the password file supply the rest.
+/// The connection string names only a service. The service file, the environment and the password
+/// file supply the rest.
 async fn omitted_parameters_come_from_the_same_sources_as_in_libpq(server: Server) {
     let database = Database::create(server, "libpq").await;
     database.create_outbox().await;
@@ -137,8 +142,8 @@ async fn omitted_parameters_come_from_the_same_sources_as_in_libpq(server: Serve
     assert_no_secrets(&log, &["hush-hush"]);
 }
 
-/// Both connections apply these parameters, with two exceptions. The replication connection keeps its own application name,
-/// which identifies the relay, and both connections override `datestyle`.
+/// Both connections apply these parameters, with two exceptions. The replication connection keeps
+/// its own application name, which identifies the relay, and both connections override `datestyle`.
 async fn application_name_and_options_of_the_connection_string_apply(server: Server) {
     let database = Database::create(server, "options").await;
     let url = format!(
@@ -167,7 +172,8 @@ async fn an_abstract_unix_socket_is_supported(server: Server) {
     connect_both(&format!("host={name} port={port} user={user} password=relay")).await;
 }
 
-/// If the peer is not a working PostgreSQL server, each attempt must end promptly with an error that names the address.
+/// If the peer is not a working PostgreSQL server, each attempt must end promptly with an error
+/// that names the address.
 #[tokio::test(flavor = "multi_thread")]
 async fn connecting_to_a_hanging_or_foreign_server_fails_promptly() {
     // The peer stays silent, accepts TLS (`S`), declines TLS (`N`) or speaks HTTP, and then hangs.

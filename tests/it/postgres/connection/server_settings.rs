@@ -1,7 +1,9 @@
-//! Tests that the settings and encoding of a database or role neither change an event's bytes nor interrupt the stream.
+//! Tests that the settings and encoding of a database or role neither change an event's bytes nor
+//! interrupt the stream.
 //!
-//! The string that is passed when a `Database` or `Topics` is created is only a label within its unique name. The relay is named
-//! `orders`, which appears in the `application_name` of its connections.
+//! The string that is passed when a `Database` or `Topics` is created is only a label within its
+//! unique name. The relay is named `orders`, which appears in the `application_name` of its
+//! connections.
 
 use serde_json::json;
 
@@ -14,7 +16,8 @@ on_postgres!(
     a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database,
 );
 
-/// Creates an outbox with extra columns whose text format depends on settings. The test sends each as a header.
+/// Creates an outbox with extra columns whose text format depends on settings. The test sends each
+/// as a header.
 const CREATE_OUTBOX: &str = "
     CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
       aggregate_type text, aggregate_id text, type text, payload bytea,
@@ -86,7 +89,8 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
         assert_eq!(found.as_deref(), Some(value), "{name}");
     }
 
-    // The WAL guard's connection reaches an age of 3 s and the walsender survives, so none of the 1 s timeouts applies.
+    // The WAL guard's connection reaches an age of 3 s and the walsender survives, so none of the 1
+    // s timeouts applies.
     let guard_pid = wait_for_guard_pid(&database).await;
     let outlived_timeouts = format!(
         "SELECT 1 FROM pg_stat_activity WHERE pid = {guard_pid}
@@ -124,8 +128,8 @@ async fn a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database(server: Serv
     assert_eq!(record.key.as_deref(), Some(b"k\xe9".as_slice()));
 }
 
-/// Since PostgreSQL 17, `transaction_timeout` also applies to the transaction in which a walsender decodes. Backpressure
-/// from a slow broker prolongs that transaction, and must not end the stream.
+/// Since PostgreSQL 17, `transaction_timeout` also applies to the transaction in which a walsender
+/// decodes. Backpressure from a slow broker prolongs that transaction, and must not end the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_timeout_does_not_end_the_stream() {
     let database = Database::create(Server::Newest, "timeout").await;
@@ -141,15 +145,16 @@ async fn a_transaction_timeout_does_not_end_the_stream() {
     let relay = Relay::streaming(&settings).await;
     let walsender_pid = database.walsender().await.unwrap().pid;
 
-    // The frozen relay does not read these 20 MB, so the walsender blocks in the middle of the transaction.
+    // The frozen relay does not read these 20 MB, so the walsender blocks in the middle of the
+    // transaction.
     relay.signal("STOP");
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   SELECT 'order', 'a', 'happened', jsonb_build_object('x', repeat('x', 10000))
                   FROM generate_series(1, 2000)";
     database.sql().run(insert).await;
     let begin = database.sql().value("SELECT clock_timestamp()").await.unwrap();
-    // Wait until twice the timeout has passed. If the timeout did fire, the walsender is blocked in `ClientWrite`,
-    // sending the error.
+    // Wait until twice the timeout has passed. If the timeout did fire, the walsender is blocked in
+    // `ClientWrite`, sending the error.
     let stuck = format!(
         "SELECT 1 FROM pg_stat_activity WHERE pid = {walsender_pid}
          AND wait_event IN ('WalSenderWriteData', 'ClientWrite')

@@ -1,11 +1,14 @@
-//! Tests that `sslmode`, certificates and channel binding work as in libpq, for both SQL and replication connections.
+//! Tests that `sslmode`, certificates and channel binding work as in libpq, for both SQL and
+//! replication connections.
 //!
-//! `connect_both` opens one connection of each kind, and `connection_failures` returns the failure of each.
-//! `tls_use_per_connection` says whether each of a streaming relay's three connections is encrypted: the WAL guard's, the slot
-//! monitor's and the replication connection. `Certificates::new` takes the name of a new CA, and the server's host name.
+//! `connect_both` opens one connection of each kind, and `connection_failures` returns the failure
+//! of each. `tls_use_per_connection` says whether each of a streaming relay's three connections is
+//! encrypted: the WAL guard's, the slot monitor's and the replication connection.
+//! `Certificates::new` takes the name of a new CA, and the server's host name.
 //!
-//! The failure class `Fixable` means that an operator must act, so a relay that is starting exits instead of retrying. The string
-//! that is passed to `Database::create_on` is only a label within the database's name.
+//! The failure class `Fixable` means that an operator must act, so a relay that is starting exits
+//! instead of retrying. The string that is passed to `Database::create_on` is only a label within
+//! the database's name.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +28,8 @@ on_postgres!(
     channel_binding_depends_on_the_certificates_signature_algorithm
 );
 
-/// The only name in the server's certificate. Connecting to `127.0.0.1` instead causes a host name mismatch.
+/// The only name in the server's certificate. Connecting to `127.0.0.1` instead causes a host name
+/// mismatch.
 const HOST: &str = "localhost";
 
 async fn every_sslmode_encrypts_both_connections_or_neither(server: Server) {
@@ -68,7 +72,8 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
         );
     }
 
-    // Trust the wrong CA: first one with another name, and then one with the right name but another key.
+    // Trust the wrong CA: first one with another name, and then one with the right name but another
+    // key.
     for authority in ["theirs", "ours"] {
         let wrong_ca = Certificates::new(authority, HOST);
         let url = format!(
@@ -113,7 +118,8 @@ async fn an_expired_or_not_yet_valid_certificate_is_reported_with_a_fix(server: 
     let premature = |params: &mut CertificateParams| {
         params.not_before = rcgen::date_time_ymd(2999, 1, 1);
     };
-    // Each case has the change, a part of the error and a part of the fix. `xpired` matches either capitalization.
+    // Each case has the change, a part of the error and a part of the fix. `xpired` matches either
+    // capitalization.
     let cases: [(fn(&mut CertificateParams), _, _); 2] =
         [(expired, "xpired", "renew"), (premature, "not yet valid", "clocks")];
     for (change, reason, fix) in cases {
@@ -135,7 +141,8 @@ async fn an_expired_or_not_yet_valid_certificate_is_reported_with_a_fix(server: 
     }
 }
 
-/// From PostgreSQL 17 on, this also covers `sslnegotiation=direct`, which starts TLS without an `SSLRequest`.
+/// From PostgreSQL 17 on, this also covers `sslnegotiation=direct`, which starts TLS without an
+/// `SSLRequest`.
 async fn a_client_certificate_authenticates_without_a_password(server: Server) {
     let certificates = Certificates::new("ours", HOST);
     let postgres = start_postgres_with_tls(server, &certificates).await;
@@ -160,7 +167,8 @@ async fn a_client_certificate_authenticates_without_a_password(server: Server) {
         verify_full_parameters(&authority)
     );
 
-    // Once the rules apply, a login without a certificate fails with 28000 (`invalid_authorization_specification`).
+    // Once the rules apply, a login without a certificate fails with 28000
+    // (`invalid_authorization_specification`).
     wait_until("the new rules", async || {
         let refused = connection_failures(&url).await;
         refused.iter().all(|failure| failure.error_code() == Some("28000")).then_some(())
@@ -191,7 +199,8 @@ async fn a_client_certificate_authenticates_without_a_password(server: Server) {
     }
 }
 
-/// Channel binding uses the hash function of the certificate's signature. Ed25519 names none, so it cannot be used.
+/// Channel binding uses the hash function of the certificate's signature. Ed25519 names none, so it
+/// cannot be used.
 async fn channel_binding_depends_on_the_certificates_signature_algorithm(server: Server) {
     for (algorithm, supports_binding) in
         [(&PKCS_ECDSA_P256_SHA256, true), (&PKCS_ECDSA_P384_SHA384, true), (&PKCS_ED25519, false)]

@@ -1,8 +1,9 @@
-//! Tests that the relay keeps its connection to a walsender that is too busy to reply, as when it processes spill files.
-//! To cause the same silence without CPU load, the test locks a catalog that decoding needs.
+//! Tests that the relay keeps its connection to a walsender that is too busy to reply, as when it
+//! processes spill files. To cause the same silence without CPU load, the test locks a catalog that
+//! decoding needs.
 //!
-//! `start_server` starts a server with a `wal_sender_timeout` of 8 s. `wait_for_output` repeats a `pgoutbox` command until it
-//! prints the given text.
+//! `start_server` starts a server with a `wal_sender_timeout` of 8 s. `wait_for_output` repeats a
+//! `pgoutbox` command until it prints the given text.
 
 use super::{start_relay_and_deliver_one_event, start_server, wait_for_output};
 use crate::support::{Server, wait_while_progressing};
@@ -19,13 +20,15 @@ async fn a_busy_walsender_keeps_its_connection(server: Server) {
     // To print a `regconfig` value, the walsender must read `pg_ts_config`.
     sql.run("ALTER TABLE outbox ADD language regconfig").await;
     sql.run("BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, type, language) VALUES ('order', 'a', 'happened', 'english')").await;
-    // The insert needed the catalog too, so the lock comes after it. Decoding starts at the commit, and then blocks.
+    // The insert needed the catalog too, so the lock comes after it. Decoding starts at the commit,
+    // and then blocks.
     locker.run("BEGIN; LOCK pg_ts_config").await;
     sql.run("COMMIT").await;
     wait_for_output(&settings, "status", "the walsender has been busy").await;
 
-    // The relay requests a reply within 2 s and would time out 10 s later, so 14 s is safely past its deadline.
-    // The wait continues while the closure returns `Err` with a changing value, and fails if that value stalls.
+    // The relay requests a reply within 2 s and would time out 10 s later, so 14 s is safely past
+    // its deadline. The wait continues while the closure returns `Err` with a changing value,
+    // and fails if that value stalls.
     wait_while_progressing("the timeout to pass", async || {
         assert!(!relay.log().contains("stopped responding"));
         let seconds =

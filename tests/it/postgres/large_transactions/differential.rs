@@ -1,5 +1,6 @@
-//! Tests that `large_transactions: stream` does not change the delivered records. With that setting, a relay uses pgoutput
-//! protocol 2, and *falls back* to protocol 1 for a large transaction that may contain an event.
+//! Tests that `large_transactions: stream` does not change the delivered records. With that
+//! setting, a relay uses pgoutput protocol 2, and *falls back* to protocol 1 for a large
+//! transaction that may contain an event.
 //!
 //! Four relays read the same WAL, and each round runs one sequence of statements:
 //!
@@ -10,8 +11,9 @@
 //! | `behind` | Streams them only afterwards, because its walsender is frozen during the sequence |
 //! | `killed` | Streams, and is killed and restarted during each sequence |
 //!
-//! The relays print their records to standard output. `start_server` limits the server's decoding memory to 64 kB, beyond which a
-//! transaction is *large*. It also creates the table `other`, whose long values are stored uncompressed.
+//! The relays print their records to standard output. `start_server` limits the server's decoding
+//! memory to 64 kB, beyond which a transaction is *large*. It also creates the table `other`, whose
+//! long values are stored uncompressed.
 
 use std::collections::HashSet;
 use std::process::Command;
@@ -26,10 +28,12 @@ use crate::support::{Database, Relay, Server, Settings, Sql, small_unless_soak, 
 
 on_each_postgres!(both_protocols_give_the_same_records);
 
-/// Sequences that combine large transactions with savepoints, concurrent DDL, replication origins and two-phase commit.
+/// Sequences that combine large transactions with savepoints, concurrent DDL, replication origins
+/// and two-phase commit.
 ///
-/// Each statement is SQL or one of the `ABBREVIATIONS`. The prefix `>` runs it on a second connection, and `#` is replaced
-/// by the round's number. The tables `new#` and `part#` are created before each round.
+/// Each statement is SQL or one of the `ABBREVIATIONS`. The prefix `>` runs it on a second
+/// connection, and `#` is replaced by the round's number. The tables `new#` and `part#` are created
+/// before each round.
 const SEQUENCES: [&str; 9] = [
     "BEGIN; SAVEPOINT a; EVENT; TOAST; ROLLBACK TO a; COMMIT",
     "BEGIN; BULK; SAVEPOINT a; MESSAGE; BULK; ROLLBACK TO a; COMMIT",
@@ -42,8 +46,8 @@ const SEQUENCES: [&str; 9] = [
     "BEGIN; BULK; >EVENT; BULK; PREPARE TRANSACTION 'a'; >EVENT; COMMIT PREPARED 'a'",
 ];
 
-/// The abbreviations that a sequence may use, and their SQL. The table `other` is no outbox, and `BULK` writes enough to it
-/// to make its transaction large.
+/// The abbreviations that a sequence may use, and their SQL. The table `other` is no outbox, and
+/// `BULK` writes enough to it to make its transaction large.
 const ABBREVIATIONS: [(&str, &str); 10] = [
     ("BULK", BULK_INSERT),
     ("WRITE", "INSERT INTO other VALUES (1)"),
@@ -64,7 +68,8 @@ const ABBREVIATIONS: [(&str, &str); 10] = [
     ("IN_TENANT", "INSERT INTO tenant# DEFAULT VALUES"),
 ];
 
-/// Creates an outbox without a column that orders its rows, so that no backfill can hide a row that the stream omits.
+/// Creates an outbox without a column that orders its rows, so that no backfill can hide a row that
+/// the stream omits.
 const SCHEMA: &str = "
     CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text DEFAULT 'order', aggregate_id text DEFAULT 'a',
                          type text DEFAULT 'happened', payload jsonb DEFAULT '1', part int) PARTITION BY LIST (part);
@@ -82,7 +87,8 @@ struct ComparedRelay {
 }
 
 impl ComparedRelay {
-    /// Kills the process, saves its results, and starts a new one, which begins with protocol 2 again if it streams.
+    /// Kills the process, saves its results, and starts a new one, which begins with protocol 2
+    /// again if it streams.
     fn kill_and_restart(&mut self) {
         self.relay.kill();
         self.fallbacks += self.relay.whole_log().matches(FALLBACK_LOG_MESSAGE).count();
@@ -90,7 +96,8 @@ impl ComparedRelay {
         self.relay = Relay::start(&self.settings);
     }
 
-    /// Waits for the event with the ID `last_id`, and returns the records of all processes, without duplicates.
+    /// Waits for the event with the ID `last_id`, and returns the records of all processes, without
+    /// duplicates.
     async fn records(&self, last_id: &str) -> Vec<Value> {
         wait_until("the last event", async || {
             let mut seen = HashSet::new();
@@ -105,7 +112,8 @@ impl ComparedRelay {
 async fn both_protocols_give_the_same_records(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
     database.sql().run(SCHEMA).await;
-    // From PostgreSQL 16 on, `origin: none` makes the server omit the changes that have a replication origin.
+    // From PostgreSQL 16 on, `origin: none` makes the server omit the changes that have a
+    // replication origin.
     let has_origins = server.major() >= 16;
     let settings = settings
         .with("source.postgres.url", database.admin_url())
@@ -148,11 +156,13 @@ async fn run_round(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))
     .await;
-    // The previous round may have restarted relays. This also waits until all of them are streaming again.
+    // The previous round may have restarted relays. This also waits until all of them are streaming
+    // again.
     assert_same_records(sql, relays, "a restart").await;
 
-    // Freeze the walsender of `behind`, so that it decodes the sequence only after all of its rollbacks. The server treats a
-    // change that is already rolled back differently from one in a running transaction, and the test must cover both.
+    // Freeze the walsender of `behind`, so that it decodes the sequence only after all of its
+    // rollbacks. The server treats a change that is already rolled back differently from one in
+    // a running transaction, and the test must cover both.
     let walsender = sql
         .value("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'behind'")
         .await
@@ -168,7 +178,8 @@ async fn run_round(
         let abbreviation = ABBREVIATIONS.iter().find(|(name, _)| *name == word);
         let text = abbreviation.map_or(word, |(_, expansion)| *expansion);
         connection.run(&text.replace('#', &round.to_string())).await;
-        // Kill the relay `killed` once per sequence, after a statement that varies from round to round.
+        // Kill the relay `killed` once per sequence, after a statement that varies from round to
+        // round.
         if index == round % statements.len() {
             let [.., killed] = &mut *relays;
             killed.kill_and_restart();
@@ -178,8 +189,9 @@ async fn run_round(
 
     assert_same_records(sql, relays, sequence).await;
 
-    // Wait until every slot is at the end of the WAL, which a relay may confirm one byte short. Then restart the relays that
-    // have fallen back, so that they begin the next round with protocol 2.
+    // Wait until every slot is at the end of the WAL, which a relay may confirm one byte short.
+    // Then restart the relays that have fallen back, so that they begin the next round with
+    // protocol 2.
     let confirmed = format!(
         "SELECT 1 FROM pg_replication_slots HAVING min(confirmed_flush_lsn) + 1 >= '{}'",
         database.wal_end().await
@@ -192,8 +204,8 @@ async fn run_round(
     }
 }
 
-/// Inserts an event as an end marker. Asserts that up to that event, every relay has the same records as the relay `spill`.
-/// `after` describes the preceding step, for the failure message.
+/// Inserts an event as an end marker. Asserts that up to that event, every relay has the same
+/// records as the relay `spill`. `after` describes the preceding step, for the failure message.
 async fn assert_same_records(sql: &Sql, relays: &[ComparedRelay], after: &str) {
     let last_id = sql.value("INSERT INTO outbox (part) VALUES (-1) RETURNING id").await.unwrap();
     let expected = relays[0].records(&last_id).await;

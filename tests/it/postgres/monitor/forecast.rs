@@ -1,10 +1,12 @@
-//! Tests the monitor's forecast, `seconds_to_exhaustion`, of when a stalled slot will exceed `max_slot_wal_keep_size`.
+//! Tests the monitor's forecast, `seconds_to_exhaustion`, of when a stalled slot will exceed
+//! `max_slot_wal_keep_size`.
 //!
-//! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its slot never advances.
-//! Its `start` takes the server's settings and the monitor's sampling interval. The slot has the name of the test's database.
+//! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its
+//! slot never advances. Its `start` takes the server's settings and the monitor's sampling
+//! interval. The slot has the name of the test's database.
 //!
-//! `wait_for_report` takes a description of the wait and a condition on the monitor's JSON. There, a sample is called a *look*,
-//! and `looked_at` is its time.
+//! `wait_for_report` takes a description of the wait and a condition on the monitor's JSON. There,
+//! a sample is called a *look*, and `looked_at` is its time.
 
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -35,8 +37,9 @@ struct Sample {
     lag_seconds: Option<f64>,
 }
 
-/// At 10 MiB/s, the writer reaches the limit in about 20 s. A busy machine may slow the writer down, so each forecast is compared
-/// with an extrapolation of the growth that was actually measured up to then.
+/// At 10 MiB/s, the writer reaches the limit in about 20 s. A busy machine may slow the writer
+/// down, so each forecast is compared with an extrapolation of the growth that was actually
+/// measured up to then.
 async fn the_forecast_matches_the_measured_wal_growth(server: Server) {
     let fixture =
         StalledSlot::start(server, &[("max_slot_wal_keep_size", "192MB")], SAMPLE_INTERVAL).await;
@@ -49,8 +52,9 @@ async fn the_forecast_matches_the_measured_wal_growth(server: Server) {
     writer.abort();
 
     assert_eq!(samples.last().unwrap().forecast_seconds, Some(0.0));
-    // The relay averages the growth since its own first sample, which may precede the writer's start. That idle time lowers the
-    // average, and so lengthens the forecast. The slot has lagged since its creation, so its lag is an upper bound on the idle time.
+    // The relay averages the growth since its own first sample, which may precede the writer's
+    // start. That idle time lowers the average, and so lengthens the forecast. The slot has
+    // lagged since its creation, so its lag is an upper bound on the idle time.
     let max_idle_seconds = first.lag_seconds.unwrap();
     // The first 5 s are skipped, because they are too short to measure a rate.
     let comparisons: Vec<_> = samples
@@ -61,7 +65,8 @@ async fn the_forecast_matches_the_measured_wal_growth(server: Server) {
         .map(|sample| {
             let elapsed = sample.time_seconds - first.time_seconds;
             let bytes_per_second = (first.safe_wal_bytes - sample.safe_wal_bytes) / elapsed;
-            // Idle time lengthens the forecast by the fraction `idle / elapsed`. Allow that plus 10%, but at least 20%.
+            // Idle time lengthens the forecast by the fraction `idle / elapsed`. Allow that plus
+            // 10%, but at least 20%.
             let max_ratio = f64::max(1.2, 1.1 + max_idle_seconds / elapsed);
             let measured = sample.safe_wal_bytes / bytes_per_second;
             (sample.forecast_seconds.unwrap(), measured, max_ratio)
@@ -92,7 +97,8 @@ async fn the_forecast_grows_while_nothing_is_written_and_disappears_when_the_slo
     fixture.next_sample().await;
 
     let mut last = fixture.next_sample().await.forecast_seconds.unwrap();
-    // Without writes, the average growth falls, so each forecast must exceed the previous one. A checkpoint runs halfway.
+    // Without writes, the average growth falls, so each forecast must exceed the previous one. A
+    // checkpoint runs halfway.
     for round in 0..6 {
         if round == 3 {
             fixture.database.sql().run("CHECKPOINT").await;

@@ -1,6 +1,8 @@
-//! Tests that a relay which does not stream keeps its slot from `idle_replication_slot_timeout`, and warns if it cannot.
+//! Tests that a relay which does not stream keeps its slot from `idle_replication_slot_timeout`,
+//! and warns if it cannot.
 //!
-//! Only a checkpoint enforces the timeout. None runs here, so that a slow machine cannot lose the slot.
+//! Only a checkpoint enforces the timeout. None runs here, so that a slow machine cannot lose the
+//! slot.
 
 use super::{SAMPLE_INTERVAL, StalledSlot};
 use crate::support::{Server, wait_until};

@@ -1,14 +1,16 @@
 //! Tests the slot monitor's report and metrics, with and without the `pg_monitor` role.
 //!
-//! In the report, `missing` lists what the monitor cannot see and why, and `holding` lists the transactions that keep the
-//! slot from advancing.
+//! In the report, `missing` lists what the monitor cannot see and why, and `holding` lists the
+//! transactions that keep the slot from advancing.
 //!
-//! A `StalledSlot` is a private server with a relay whose broker is unreachable, so that its slot never advances. It is
-//! started with the server's extra settings and the monitor's interval. The relay's role and slot are named after the database.
+//! A `StalledSlot` is a private server with a relay whose broker is unreachable, so that its slot
+//! never advances. It is started with the server's extra settings and the monitor's interval. The
+//! relay's role and slot are named after the database.
 //!
-//! `wait_report` and `wait_for_report` take a description of the wait, in which a *look* is a sample, and a condition on the
-//! report. `has_entry_containing` checks whether one entry of a list in the report has all of the given words.
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`.
+//! `wait_report` and `wait_for_report` take a description of the wait, in which a *look* is a
+//! sample, and a condition on the report. `has_entry_containing` checks whether one entry of a list
+//! in the report has all of the given words. `database.insert(aggregate_type, aggregate_id, N)`
+//! commits event number N, whose payload is `{"n": N}`.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -177,7 +179,8 @@ async fn the_lag_includes_unread_wal(server: Server) {
     let fixture = StalledSlot::start(server, &[], SAMPLE_INTERVAL).await;
     fixture.wait_for_report("a look before it", |_| true).await;
     fixture.write_wal(MIB).await;
-    // Wait for the write to show in bytes first. Waiting only for two seconds of lag could return a report from before the write.
+    // Wait for the write to show in bytes first. Waiting only for two seconds of lag could return a
+    // report from before the write.
     let has_write = |report: &Value| {
         report["slot"]["confirmed_lag_bytes"].as_u64().is_some_and(|lag| lag >= MIB as u64)
     };
@@ -209,7 +212,8 @@ async fn the_age_of_the_slots_catalog_xmin_is_reported(server: Server) {
     assert!(shown.unwrap() >= age(&found).unwrap(), "{shown:?}");
 }
 
-/// The walsender inherits the role's small `logical_decoding_work_mem`, so a transaction of 500 kB spills to disk.
+/// The walsender inherits the role's small `logical_decoding_work_mem`, so a transaction of 500 kB
+/// spills to disk.
 async fn decoding_and_spill_statistics_are_reported(server: Server) {
     let (database, settings) = set_up(server, "spills", json!({"interval": SAMPLE_INTERVAL})).await;
     let name = database.name();
@@ -221,7 +225,8 @@ async fn decoding_and_spill_statistics_are_reported(server: Server) {
     database.sql().run(insert).await;
     relay.wait_printed(500).await;
 
-    // The server updates the spill counters immediately, and the totals only at the end of the transaction.
+    // The server updates the spill counters immediately, and the totals only at the end of the
+    // transaction.
     let found = wait_report(&relay, "a transaction that was spilled and decoded", |report| {
         let decoding = &report["slot"]["decoding"];
         decoding["spilled_transactions"].as_u64().is_some_and(|count| count >= 1)

@@ -1,11 +1,13 @@
 //! Tests the slot monitor while the server is down or refuses new connections.
 //!
-//! In the monitor's report, `looked_at` is the time of the last successful sample, and `failure` is the latest error.
-//! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its slot never advances.
-//! Its `start` takes extra PostgreSQL settings, and the interval between the monitor's samples.
+//! In the monitor's report, `looked_at` is the time of the last successful sample, and `failure` is
+//! the latest error. The fixture `StalledSlot` is a private server with a relay whose broker is
+//! unreachable, so its slot never advances. Its `start` takes extra PostgreSQL settings, and the
+//! interval between the monitor's samples.
 //!
-//! `wait_report` and `wait_for_report` return the first report with a sample that meets a condition. Their text only describes
-//! the wait, and calls a sample a *look*. The relay's role, slot and publication are all named after the test's database.
+//! `wait_report` and `wait_for_report` return the first report with a sample that meets a
+//! condition. Their text only describes the wait, and calls a sample a *look*. The relay's role,
+//! slot and publication are all named after the test's database.
 
 use serde_json::json;
 
@@ -17,7 +19,8 @@ on_postgres!(
     the_slot_is_sampled_while_logins_are_refused
 );
 
-/// During the outage, the report keeps the last sample and its time, and says why there is no newer one.
+/// During the outage, the report keeps the last sample and its time, and says why there is no newer
+/// one.
 async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
     let mut fixture = StalledSlot::start(server, &[], SAMPLE_INTERVAL).await;
     let before = fixture.wait_for_report("a look", |_| true).await;
@@ -28,7 +31,8 @@ async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
         fixture.wait_for_report("a failure", |report| report["failure"].is_string()).await;
     assert_eq!(during_outage["slot"]["name"], before["slot"]["name"]);
     assert_eq!(fixture.relay.metric("pgoutbox_monitor_up", &[]).await, Some(0.0));
-    // The lag metrics must disappear, because their outdated values could suggest that there is no lag.
+    // The lag metrics must disappear, because their outdated values could suggest that there is no
+    // lag.
     for name in ["confirmed_lag_bytes", "lag_seconds", "retained_wal_bytes"] {
         wait_until("no figure that nobody knows", async || {
             let value = fixture.relay.metric(&format!("pgoutbox_slot_{name}"), &[]).await;
@@ -54,7 +58,8 @@ async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
 async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     let database = Database::create(server, "refused").await;
     database.create_outbox().await;
-    // The monitor replaces its connection every 60 s, or every `wal_sender_timeout` if that is shorter.
+    // The monitor replaces its connection every 60 s, or every `wal_sender_timeout` if that is
+    // shorter.
     let settings = Settings::stdout(&database)
         .with("monitor.interval", SAMPLE_INTERVAL)
         .with("source.postgres.wal_sender_timeout", "3s");
@@ -65,7 +70,8 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     let sql = database.sql();
     let role = database.name();
     sql.run(&format!("ALTER ROLE {role} CONNECTION LIMIT 0")).await;
-    // A query on a connection that is older than the renewal interval shows that the monitor has kept it.
+    // A query on a connection that is older than the renewal interval shows that the monitor has
+    // kept it.
     let overdue_connection = "SELECT max(pid) FROM pg_stat_activity
         WHERE datname = current_database() AND application_name LIKE '% monitor'
           AND query_start > backend_start + interval '4 s'";

@@ -1,12 +1,14 @@
 //! Tests the queries behind `pgoutbox parked`, which find, show, skip and retry events.
 //!
-//! A place consists of a commit LSN and an ordinal. The fixture's events have the ID `e-<place>`, the ordering key
-//! `order/<key>`, the sink `events` and the destination `refund`. A *queue* is the parked events of one key.
-//! `fixture.event` takes a place and a key, and `fixture.holder` is the claim to own the relay that every write needs.
+//! A place consists of a commit LSN and an ordinal. The fixture's events have the ID `e-<place>`,
+//! the ordering key `order/<key>`, the sink `events` and the destination `refund`. A *queue* is the
+//! parked events of one key. `fixture.event` takes a place and a key, and `fixture.holder` is the
+//! claim to own the relay that every write needs.
 //!
-//! The events have the columns `id`, `aggregate_type`, `aggregate_id`, `type` and `payload`, and the type `Placed`.
-//! `rejection_with_code` builds a broker's rejection with an arbitrary error code. The fixture gives events and rejections the
-//! fixed times, attempts and texts that appear in the snapshot.
+//! The events have the columns `id`, `aggregate_type`, `aggregate_id`, `type` and `payload`, and
+//! the type `Placed`. `rejection_with_code` builds a broker's rejection with an arbitrary error
+//! code. The fixture gives events and rejections the fixed times, attempts and texts that appear in
+//! the snapshot.
 
 use pgoutbox::internals::parked::{ParkedFilter, find, requeue, show, skip};
 
@@ -42,13 +44,15 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     let [mut a, mut b, mut c] =
         [1, 2, 3].map(|n| fixture.event(place_at(n, 0), Some(&n.to_string())));
     a.refusal = Some(rejection_with_code("29"));
-    // These two are RabbitMQ destinations, which a filter can match by their exchange or by their whole routing key.
+    // These two are RabbitMQ destinations, which a filter can match by their exchange or by their
+    // whole routing key.
     b.destination = "exchange pay, routing key order.x".to_owned();
     c.destination = "default exchange, routing key jobs".to_owned();
     c.sink = None;
     fixture.park(&[a, b, c]).await;
 
-    // This closure returns the commit LSNs of the first two matching events after the place `after`.
+    // This closure returns the commit LSNs of the first two matching events after the place
+    // `after`.
     let found = async |filter: ParkedFilter, after| {
         let states = [ParkedState::Parked, ParkedState::Dead];
         let limit = 2;
@@ -81,7 +85,8 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     let mut row = show(&fixture.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
     let column = &row.columns[3];
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));
-    // `row.line` is the event's summary, as `parked list` prints it. Replace its only value that differs between runs.
+    // `row.line` is the event's summary, as `parked list` prints it. Replace its only value that
+    // differs between runs.
     row.line.parked_at = Timestamp::from_micros(0);
     insta::assert_snapshot!(serde_json::to_string(&row.line).unwrap(), @r#"{"id":"e-0/1:0","fate":"parked","sink":"events","destination":"refund","key":"order/1","event_type":"Placed","schema":"public","table":"outbox","commit_lsn":"0/1","ordinal":0,"committed_at":"2026-11-30T09:05:00.000251Z","code":"29","reason":"topic `refund`: not authorized","fix":"allow it","attempts":3,"first_tried_at":"1970-01-01T00:00:00.000007Z","last_tried_at":"2026-11-30T09:05:00.000252Z","parked_at":"1970-01-01T00:00:00.000000Z","skipped_at":null,"skipped_by":null,"skip_reason":null,"bytes":296}"#);
 }
@@ -95,8 +100,8 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
     halted.state = ParkedState::Halted;
     fixture.park(&[&events[..], &[halted]].concat()).await;
 
-    // `requeue` implements `parked retry`, and returns the first place of each matching queue. `skip` takes a filter, a reason
-    // and a user, and returns the places of the skipped events.
+    // `requeue` implements `parked retry`, and returns the first place of each matching queue.
+    // `skip` takes a filter, a reason and a user, and returns the places of the skipped events.
     assert_eq!(requeue(session, holder, &by_key("2")).await.unwrap(), [place_at(4, 0)]);
     let skipped_by_empty_filter =
         skip(session, holder, &ParkedFilter::default(), "", "").await.unwrap();
@@ -109,7 +114,8 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
     // Only the queue of key `1` remains. It now starts at event 2, because event 1 is skipped.
     assert_eq!(parked::queues(session, SLOT).await.unwrap()[0].first, place_at(2, 0));
 
-    // The record of a skip survives the takeover by the next session, even for the event at which the relay had halted.
+    // The record of a skip survives the takeover by the next session, even for the event at which
+    // the relay had halted.
     let holder = &EpochHolder::take(session, SLOT).await.unwrap();
     let after_place = None;
     let limit = 9;
@@ -126,8 +132,9 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
     );
     assert!(skipped[0].skipped_at.is_some());
 
-    // A skipped event returns to the head of its queue only if the filter names its ID. So the queue of key `1` starts at event 2 until
-    // the third call names the skipped event 1. It then has all three events again.
+    // A skipped event returns to the head of its queue only if the filter names its ID. So the
+    // queue of key `1` starts at event 2 until the third call names the skipped event 1. It
+    // then has all three events again.
     assert_eq!(requeue(session, holder, &all_events()).await.unwrap(), [place_at(2, 0)]);
     assert_eq!(requeue(session, holder, &by_id(place_at(3, 0))).await.unwrap(), [place_at(2, 0)]);
     assert_eq!(requeue(session, holder, &by_id(place_at(1, 0))).await.unwrap(), [place_at(1, 0)]);

@@ -1,11 +1,14 @@
-//! Tests that after a change of routes or table names, parked events move to the queue that a new event of their key would
-//! join. A *queue* is the parked events with the same sink, table and ordering key.
+//! Tests that after a change of routes or table names, parked events move to the queue that a new
+//! event of their key would join. A *queue* is the parked events with the same sink, table and
+//! ordering key.
 //!
-//! The fixture's `event` builds an event of the table `outbox` from a place and an optional key, and its `holder` is the right
-//! to write parked events. `place_at` takes a commit LSN and the event's index in that transaction.
+//! The fixture's `event` builds an event of the table `outbox` from a place and an optional key,
+//! and its `holder` is the right to write parked events. `place_at` takes a commit LSN and the
+//! event's index in that transaction.
 //!
-//! Those events are parked for the sink `events`, which the fixture's configuration does not have, so rerouting changes their
-//! sink. `fixture.row` builds a row from a schema, a table, column names and values.
+//! Those events are parked for the sink `events`, which the fixture's configuration does not have,
+//! so rerouting changes their sink. `fixture.row` builds a row from a schema, a table, column names
+//! and values.
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
@@ -33,10 +36,12 @@ async fn queues(fixture: &Fixture) -> Vec<String> {
 
 async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server) {
     let fixture = Fixture::new(server).await;
-    // Rerouting reads pages of 1,000 events, so these need three pages. Their key has a backslash, which tests its escaping.
+    // Rerouting reads pages of 1,000 events, so these need three pages. Their key has a backslash,
+    // which tests its escaping.
     let events: Vec<_> = (0..2100).map(|n| fixture.event(place_at(1, n), Some("a\\b"))).collect();
     fixture.park(&events).await;
-    // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites nothing.
+    // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites
+    // nothing.
     let reroute = async || {
         parked::reroute(&fixture.session, &fixture.holder, &fixture.config.postgres().unwrap())
             .await
@@ -59,12 +64,14 @@ async fn tables_can_swap_names(server: Server) {
         parked::rename_tables(&fixture.session, &fixture.holder, &swap).await.unwrap();
         fixture.park(&[fixture.event(place_at(commit, 0), Some("a"))]).await;
     }
-    // Each event was parked under `outbox`. The names were then swapped twice for the first event, once for the second, and never for
-    // the third, so only the second event is now under `other`.
+    // Each event was parked under `outbox`. The names were then swapped twice for the first event,
+    // once for the second, and never for the third, so only the second event is now under
+    // `other`.
     assert_eq!(queues(&fixture).await, ["outbox 2", "other 1"]);
 }
 
-/// When the relay halts at an event, it stores a copy, which has no sink here. Parking the event must update that copy.
+/// When the relay halts at an event, it stores a copy, which has no sink here. Parking the event
+/// must update that copy.
 async fn parking_a_halted_event_updates_its_sink(server: Server) {
     let fixture = Fixture::new(server).await;
     let events = [0, 1].map(|n| fixture.event(place_at(1, n), Some("a")));
@@ -82,8 +89,9 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
         .await;
-    // The event was parked while the ID column was still named `id`. The event ID `a` lacks the trailing spaces that the column's value
-    // has, so it does not match the outbox row. Retention must instead use the column value that was stored with the event.
+    // The event was parked while the ID column was still named `id`. The event ID `a` lacks the
+    // trailing spaces that the column's value has, so it does not match the outbox row.
+    // Retention must instead use the column value that was stored with the event.
     // `Omitted` stands for a payload of that many bytes that was not stored.
     let row = fixture.row(
         "public",
@@ -106,7 +114,8 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         Config::parse(yaml, config_path, &|_variable| None).unwrap().postgres().unwrap().source;
     let renamed_table =
         Catalog::read_table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
-    // `referenced_ids_sql` is the subquery with which retention finds the IDs of the rows that it must keep.
+    // `referenced_ids_sql` is the subquery with which retention finds the IDs of the rows that it
+    // must keep.
     let sql = format!(
         "SELECT * FROM renamed WHERE event_id IN ({})",
         parked::referenced_ids_sql(&renamed_table)

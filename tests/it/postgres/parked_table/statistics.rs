@@ -1,13 +1,15 @@
-//! Tests that the cost per event of the queries on `pgoutbox.parked` does not depend on the planner's statistics.
+//! Tests that the cost per event of the queries on `pgoutbox.parked` does not depend on the
+//! planner's statistics.
 //!
-//! The table is nearly empty until an outage fills it, so its statistics are usually missing or outdated when it is largest. A plan
-//! that scans the table for each event or page then takes quadratic time.
+//! The table is nearly empty until an outage fills it, so its statistics are usually missing or
+//! outdated when it is largest. A plan that scans the table for each event or page then takes
+//! quadratic time.
 //!
-//! No relay runs. The fixture calls the store's functions directly, and its `holder` identifies it as the relay's current
-//! owner, which writes require.
+//! No relay runs. The fixture calls the store's functions directly, and its `holder` identifies it
+//! as the relay's current owner, which writes require.
 //!
-//! A *queue* is the parked events of one ordering key. `load_pages` takes the place at which each page starts, a limit on the
-//! events per page, and a limit on bytes.
+//! A *queue* is the parked events of one ordering key. `load_pages` takes the place at which each
+//! page starts, a limit on the events per page, and a limit on bytes.
 
 use pgoutbox::internals::parked::{self, ParkedEvent};
 
@@ -17,13 +19,16 @@ use crate::support::Server;
 on_each_postgres!(no_query_scans_the_table_for_each_event_or_page);
 
 const EVENT_COUNT: u32 = 6000;
-/// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an update does several of
-/// each. A full scan of an index touches about 50 blocks, so a plan that scans one for each event exceeds the limit.
+/// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an
+/// update does several of each. A full scan of an index touches about 50 blocks, so a plan that
+/// scans one for each event exceeds the limit.
 const MAX_BLOCKS_PER_EVENT: i64 = 25;
-/// The limit on the table rows that are read per event. It allows for a few lookups of each event, but not for a scan per event or page.
+/// The limit on the table rows that are read per event. It allows for a few lookups of each event,
+/// but not for a scan per event or page.
 const MAX_ROWS_PER_EVENT: i64 = 3;
 
-/// The state of the planner's statistics: never collected, collected when the table had one row, or up to date.
+/// The state of the planner's statistics: never collected, collected when the table had one row, or
+/// up to date.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Statistics {
     Missing,
@@ -41,7 +46,8 @@ async fn no_query_scans_the_table_for_each_event_or_page(server: Server) {
     assert!(excesses.is_empty(), "{excesses:#?}");
 }
 
-/// Runs the queries of an outage, a restart and a catch-up. Returns a description of each step that read too much.
+/// Runs the queries of an outage, a restart and a catch-up. Returns a description of each step that
+/// read too much.
 async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     let fixture = Fixture::new(server).await;
     let Fixture { session, holder, config, .. } = &fixture;
@@ -57,11 +63,12 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     for batch in events.chunks(1000) {
         fixture.park(batch).await;
     }
-    // Each step may read an amount in proportion to the number of events that it handles, which is the second argument.
+    // Each step may read an amount in proportion to the number of events that it handles, which is
+    // the second argument.
     meter.end_step("parking", EVENT_COUNT).await;
 
-    // `reroute` applies the configured routes to the stored events, as at a restart. The fixture has parked them for a sink that the
-    // configuration does not have, so they all change.
+    // `reroute` applies the configured routes to the stored events, as at a restart. The fixture
+    // has parked them for a sink that the configuration does not have, so they all change.
     parked::reroute(session, holder, &config.postgres().unwrap()).await.unwrap();
     if statistics == Statistics::Current {
         analyze().await;
@@ -91,7 +98,8 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     meter.excesses
 }
 
-/// Builds one event of the backlog. Every second event belongs to one busy key, and each other key has two events.
+/// Builds one event of the backlog. Every second event belongs to one busy key, and each other key
+/// has two events.
 fn backlog_event(fixture: &Fixture, number: u32) -> ParkedEvent {
     // Each group of four consecutive numbers has two odd ones, which share the key `number / 4`.
     let key = if number.is_multiple_of(2) { "busy".to_owned() } else { (number / 4).to_string() };
@@ -100,7 +108,8 @@ fn backlog_event(fixture: &Fixture, number: u32) -> ParkedEvent {
     fixture.event(place_at(commit_lsn, index_in_transaction), Some(&key))
 }
 
-/// Follows PostgreSQL's counts of the blocks and rows that were read from the table and its indexes.
+/// Follows PostgreSQL's counts of the blocks and rows that were read from the table and its
+/// indexes.
 struct ReadMeter<'a> {
     fixture: &'a Fixture,
     /// The total number of blocks that had been read at the end of the previous step.
@@ -112,7 +121,8 @@ struct ReadMeter<'a> {
 }
 
 impl ReadMeter<'_> {
-    /// Records the step if it has read more blocks or rows than the limits allow for this number of `events`.
+    /// Records the step if it has read more blocks or rows than the limits allow for this number of
+    /// `events`.
     async fn end_step(&mut self, step: &str, events: u32) {
         let session = &self.fixture.session;
         session.batch(step, "SELECT pg_stat_force_next_flush()").await.unwrap();

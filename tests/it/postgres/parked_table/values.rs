@@ -1,15 +1,18 @@
-//! Tests that a parked event is loaded with exactly the values that it was stored with, in every database encoding.
+//! Tests that a parked event is loaded with exactly the values that it was stored with, in every
+//! database encoding.
 //!
-//! A value above `max_event_size`, which is 1 KiB here, is `Value::Omitted` with its length, and stays in its outbox row.
-//! `Fixture::park` returns the places of the events that it could not store. In `Fixture::row`, an empty schema denotes a
-//! logical message.
+//! A value above `max_event_size`, which is 1 KiB here, is `Value::Omitted` with its length, and
+//! stays in its outbox row. `Fixture::park` returns the places of the events that it could not
+//! store. In `Fixture::row`, an empty schema denotes a logical message.
 //!
-//! `place_at` takes a commit LSN and an index in the transaction. `parked_event` takes a place, a row, its ID and its
-//! ordering key, and `Fixture::event` builds a row of five columns from a place and a key. `load_pages` takes starting
-//! places and limits on rows and bytes, and returns each page's events with the place at which its queue continues.
+//! `place_at` takes a commit LSN and an index in the transaction. `parked_event` takes a place, a
+//! row, its ID and its ordering key, and `Fixture::event` builds a row of five columns from a place
+//! and a key. `load_pages` takes starting places and limits on rows and bytes, and returns each
+//! page's events with the place at which its queue continues.
 //!
-//! `Fixture::row` takes a schema, a table or message prefix, column names and values. The fixture's configuration has the table
-//! `public.outbox` and the message prefix `note`. The LSN 7 and the error code 29 are arbitrary.
+//! `Fixture::row` takes a schema, a table or message prefix, column names and values. The fixture's
+//! configuration has the table `public.outbox` and the message prefix `note`. The LSN 7 and the
+//! error code 29 are arbitrary.
 
 use pgoutbox::internals::outbox::{RoleSource, Value};
 
@@ -30,7 +33,8 @@ async fn values_round_trip_byte_for_byte(server: Server) {
         let options = format!("ENCODING '{encoding}' LOCALE 'C'");
         let fixture =
             Fixture::in_database(Database::create_with(server, "bytes", &options).await).await;
-        // The values include invalid UTF-8, NUL, a character that LATIN1 lacks, and the delimiters of array literals.
+        // The values include invalid UTF-8, NUL, a character that LATIN1 lacks, and the delimiters
+        // of array literals.
         let values = [
             Value::Text(b"\xff\0"),
             Value::Text("\u{20ac} \\ {\"a\": \"\t,}\"}".as_bytes()),
@@ -44,7 +48,8 @@ async fn values_round_trip_byte_for_byte(server: Server) {
         given.refusal = Some(rejection_with_code("29"));
         fixture.park(std::slice::from_ref(&given)).await;
 
-        // This summarizes the parked events of the fixture's relay: one entry per ordering key, with the ID of the key's first event.
+        // This summarizes the parked events of the fixture's relay: one entry per ordering key,
+        // with the ID of the key's first event.
         let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
         assert_eq!((&queues[0].key, &queues[0].id), (&given.key, &given.id), "{encoding}");
         let (events, _) =
@@ -63,8 +68,8 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
         parked_event(place_at(7, 0), event, id, None)
     };
 
-    // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and two quotes, or 102 bytes.
-    // The second event omits no value, so it is stored anyway.
+    // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and
+    // two quotes, or 102 bytes. The second event omits no value, so it is stored anyway.
     assert_eq!(
         fixture.park(&[event(102), fixture.event(place_at(7, 1), None)]).await,
         [place_at(7, 0)]
@@ -97,7 +102,8 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
 async fn an_oversized_logical_message_cannot_be_parked_because_it_has_no_row(server: Server) {
     let fixture = Fixture::new(server).await;
     let values = [Value::Omitted(1 << 20), Value::Text(b"1")];
-    // `(content)` is the column that stands for a message's content when that is too large to be split into JSON members.
+    // `(content)` is the column that stands for a message's content when that is too large to be
+    // split into JSON members.
     let event = fixture.row("", "note", &["(content)", "id"], values);
     // The event has the ID 1, and an ordering key without any columns.
     let event = parked_event(place_at(7, 0), event, "1", Some(Vec::new()));

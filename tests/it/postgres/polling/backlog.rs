@@ -1,9 +1,11 @@
-//! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an oversized event.
+//! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an
+//! oversized event.
 //!
 //! A `PolledOutbox` is an empty outbox with Kafka topics and the settings of a polling relay.
 //!
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `wait_parked` waits
-//! until exactly the events with the given numbers are parked. `read_count` waits for a total number of records.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`. `wait_parked` waits until exactly the events with the given numbers are parked.
+//! `read_count` waits for a total number of records.
 
 use super::PolledOutbox;
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -41,17 +43,20 @@ async fn a_large_transaction_is_read_in_pages(server: Server) {
     assert!(peak_mib < 200, "{peak_mib} MiB");
 }
 
-/// The relay is killed four times during the backlog, and resumes from its stored progress each time.
+/// The relay is killed four times during the backlog, and resumes from its stored progress each
+/// time.
 async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let outbox = PolledOutbox::create(server, "pollback").await;
     // `big` gives each writer one transaction of 4,000 rows per aggregate.
     let workload = Workload { transactions: 30, big: 4000, ..Workload::default() };
-    // The history lists the events that the workload wrote, against which the topics are checked at the end.
+    // The history lists the events that the workload wrote, against which the topics are checked at
+    // the end.
     let history = workload.run(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
     for _ in 0..4 {
         let mut relay = Relay::start(&outbox.settings);
-        // Each relay sends about an eighth of the backlog, so that all four kills should come before its end.
+        // Each relay sends about an eighth of the backlog, so that all four kills should come
+        // before its end.
         reader.read_count(reader.records().len() + history.len() / 8);
         relay.kill();
     }
@@ -62,7 +67,8 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     assert!(records.len() < history.len() * 3, "{} of {}", records.len(), history.len());
 }
 
-/// As in streaming mode, the event is parked with a reference to its row, and does not delay other keys.
+/// As in streaming mode, the event is parked with a reference to its row, and does not delay other
+/// keys.
 async fn an_event_that_is_too_large_is_parked(server: Server) {
     let outbox = PolledOutbox::create(server, "pollbig").await;
     let settings = outbox.settings.clone().with("source.postgres.max_event_size", "20KiB");

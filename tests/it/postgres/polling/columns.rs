@@ -1,7 +1,9 @@
-//! Tests that a polling relay continues without a halt when columns are added, renamed, retyped or dropped.
+//! Tests that a polling relay continues without a halt when columns are added, renamed, retyped or
+//! dropped.
 //!
 //! The outbox initially has the event type in the column `type`, and a `jsonb` payload.
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server};
@@ -16,12 +18,14 @@ async fn rows_are_read_with_the_tables_current_columns(server: Server) {
     database.insert("order", "a", 1).await;
     reader.read_count(1);
     let sql = database.sql();
-    // Each case alters the table further, and then inserts a row. It consists of the change, the resulting name of the event
-    // type's column, the payload as an SQL literal, and the bytes that Kafka must receive.
+    // Each case alters the table further, and then inserts a row. It consists of the change, the
+    // resulting name of the event type's column, the payload as an SQL literal, and the bytes
+    // that Kafka must receive.
     for (index, (alter, type_column, payload, expected_value)) in [
         ("ADD COLUMN tenant text", "type", "{}", &b"{}"[..]),
         ("RENAME COLUMN type TO event_type", "event_type", "[1]", b"[1]"),
-        // The bytes must be decoded. If the relay still took the column for text, it would deliver the characters `\x00ff`.
+        // The bytes must be decoded. If the relay still took the column for text, it would deliver
+        // the characters `\x00ff`.
         ("ALTER COLUMN payload TYPE bytea USING NULL", "event_type", r"\x00ff", b"\x00\xff"),
         ("DROP COLUMN payload, ADD COLUMN payload text", "event_type", r"\x00ff", br"\x00ff"),
     ]

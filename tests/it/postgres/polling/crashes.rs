@@ -1,10 +1,13 @@
-//! Tests that a polling relay loses and reorders no event under load when it is killed or its connection is terminated.
+//! Tests that a polling relay loses and reorders no event under load when it is killed or its
+//! connection is terminated.
 //!
-//! A [`PolledOutbox`] is an outbox for which `init` has run in polling mode. A workload's *history* lists its committed events,
-//! and `judge_topics` checks the records against it. `small_unless_soak` selects its second argument in a long soak run.
+//! A [`PolledOutbox`] is an outbox for which `init` has run in polling mode. A workload's *history*
+//! lists its committed events, and `judge_topics` checks the records against it.
+//! `small_unless_soak` selects its second argument in a long soak run.
 //!
-//! `assert_clean` allows identical duplicates, but no lost, altered or reordered event. `assert_newest_last` also requires that
-//! the last record of each key is its newest event. `read_all_committed` reads until every event of the history has arrived.
+//! `assert_clean` allows identical duplicates, but no lost, altered or reordered event.
+//! `assert_newest_last` also requires that the last record of each key is its newest event.
+//! `read_all_committed` reads until every event of the history has arrived.
 
 use rand::Rng;
 
@@ -48,8 +51,8 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     let mut reader = Reader::new(&outbox.topics);
 
     for round in 0..small_unless_soak(6, 30) {
-        // The workload's payloads vary in size, up to about 600 bytes. In every second round, the topic rejects the larger records,
-        // so that the relay parks them.
+        // The workload's payloads vary in size, up to about 600 bytes. In every second round, the
+        // topic rejects the larger records, so that the relay parks them.
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
         let mut relay = Relay::streaming(&outbox.settings).await;
@@ -65,7 +68,8 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     let history = load.stop().await;
     read_all_committed(&history, &mut reader);
     relay.wait_status("nothing to be parked", |status| status["parked"]["events"] == 0).await;
-    // This waits until the stored progress counts every row as processed, so that no further record follows.
+    // This waits until the stored progress counts every row as processed, so that no further record
+    // follows.
     outbox.wait_settled().await;
     judge_topics(&history, reader.read_to_end(), &outbox.topics).assert_newest_last();
 }
@@ -75,7 +79,8 @@ async fn a_terminated_connection_causes_no_duplicates(server: Server) {
     let mut relay = Relay::streaming(&outbox.settings).await;
     let load = Workload::endless().start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
-    // The relay is named `orders`. Only its polling connection has this application name without a suffix.
+    // The relay is named `orders`. Only its polling connection has this application name without a
+    // suffix.
     let terminate_poller = format!(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
          WHERE application_name = 'pgoutbox:orders' AND datname = '{}'",

@@ -1,10 +1,13 @@
-//! Tests how much a polling relay reads from its table, and the backlog that it reports in its status.
+//! Tests how much a polling relay reads from its table, and the backlog that it reports in its
+//! status.
 //!
-//! `PolledOutbox` is an initialized outbox that is polled by its transaction ID column `xid`, in the order of its identity
-//! column `seq`. `small_unless_soak` chooses its second number only in a long soak run.
+//! `PolledOutbox` is an initialized outbox that is polled by its transaction ID column `xid`, in
+//! the order of its identity column `seq`. `small_unless_soak` chooses its second number only in a
+//! long soak run.
 //!
-//! *History* means old rows that are already processed. `database.insert(aggregate_type, aggregate_id, N)` commits event number
-//! N, whose payload is `{"n": N}`. `Settings::halting` makes the relay halt on a rejected event instead of parking it.
+//! *History* means old rows that are already processed. `database.insert(aggregate_type,
+//! aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `Settings::halting` makes
+//! the relay halt on a rejected event instead of parking it.
 
 use super::PolledOutbox;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -15,7 +18,8 @@ on_postgres!(history_is_not_read_again, the_status_counts_unprocessed_rows);
 /// How many rows of history one transaction inserts.
 const ROWS_PER_INSERT: usize = 100_000;
 
-/// Polls of a table with many processed rows use an index and read few rows, both before and after ANALYZE.
+/// Polls of a table with many processed rows use an index and read few rows, both before and after
+/// ANALYZE.
 async fn history_is_not_read_again(server: Server) {
     let outbox = PolledOutbox::create(server, "pollplan").await;
     let sql = outbox.database.sql();
@@ -23,9 +27,10 @@ async fn history_is_not_read_again(server: Server) {
     // The planner must have no statistics until the test runs ANALYZE.
     sql.run("ALTER TABLE outbox SET (autovacuum_enabled = off)").await;
 
-    // The inserts are batched, because the new slots of other tests wait for every open transaction.
-    // To resemble a long history, the rows get `xid` values that are spread evenly from 3, the first normal transaction ID, to
-    // that of the oldest running transaction, which the query calls `now`.
+    // The inserts are batched, because the new slots of other tests wait for every open
+    // transaction. To resemble a long history, the rows get `xid` values that are spread evenly
+    // from 3, the first normal transaction ID, to that of the oldest running transaction, which
+    // the query calls `now`.
     for first in (0..rows).step_by(ROWS_PER_INSERT) {
         let last = rows.min(first + ROWS_PER_INSERT);
         sql.run(&format!(
@@ -36,18 +41,21 @@ async fn history_is_not_read_again(server: Server) {
         ))
         .await;
     }
-    // This index gives the order of a poll, so the planner could wrongly prefer it to the index on `xid`.
+    // This index gives the order of a poll, so the planner could wrongly prefer it to the index on
+    // `xid`.
     sql.run("CREATE UNIQUE INDEX ON outbox (seq)").await;
     record_all_rows_as_processed(&outbox.database).await;
     let before = read_scan_statistics(&outbox).await;
 
-    // The window limits the rows of a page. The smaller that limit is relative to the table, the more likely the planner
-    // is to scan the index on `seq`. A limit of 1/2000 of the table provokes that equally at both table sizes.
+    // The window limits the rows of a page. The smaller that limit is relative to the table, the
+    // more likely the planner is to scan the index on `seq`. A limit of 1/2000 of the table
+    // provokes that equally at both table sizes.
     let settings = outbox.settings.clone().with("source.postgres.window.events", rows / 2000);
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&outbox.topics);
     for n in 0..50 {
-        // An open transaction appears in the poll's snapshot, so a later poll must also look up the rows of that transaction.
+        // An open transaction appears in the poll's snapshot, so a later poll must also look up the
+        // rows of that transaction.
         let open = outbox.database.connect().await;
         open.run("BEGIN; SELECT pg_current_xact_id()").await;
         outbox.database.insert("order", "a", n).await;
@@ -75,7 +83,8 @@ struct ScanStatistics {
     rows_fetched_by_index: u64,
 }
 
-/// Reads the counters once the relay's SQL sessions have ended, because only then have they reported all their scans.
+/// Reads the counters once the relay's SQL sessions have ended, because only then have they
+/// reported all their scans.
 async fn read_scan_statistics(outbox: &PolledOutbox) -> ScanStatistics {
     let sql = outbox.database.sql();
     let relays = "SELECT FROM pg_stat_activity
@@ -92,7 +101,8 @@ async fn read_scan_statistics(outbox: &PolledOutbox) -> ScanStatistics {
     ScanStatistics { sequential_scans: number(0), rows_fetched_by_index: number(1) }
 }
 
-/// The status has the size and age of the backlog. A polling relay has no slot, so it has no slot metrics or slot alert.
+/// The status has the size and age of the backlog. A polling relay has no slot, so it has no slot
+/// metrics or slot alert.
 async fn the_status_counts_unprocessed_rows(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollstat").await;
     outbox.settings = outbox.settings.with("monitor.interval", "200ms").halting();

@@ -1,4 +1,5 @@
-//! Tests polling a table whose `created_at` holds local time east of UTC, which the relay reads as a time in the future.
+//! Tests polling a table whose `created_at` holds local time east of UTC, which the relay reads as
+//! a time in the future.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

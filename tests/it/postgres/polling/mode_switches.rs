@@ -1,13 +1,16 @@
-//! Tests that changing `source.postgres.mode` between `wal` (streaming) and `table` (polling) loses and reorders no event.
+//! Tests that changing `source.postgres.mode` between `wal` (streaming) and `table` (polling) loses
+//! and reorders no event.
 //!
-//! A relay that switches to streaming keeps polling until it has created its slot. A switch to polling drops the slot.
+//! A relay that switches to streaming keeps polling until it has created its slot. A switch to
+//! polling drops the slot.
 //!
-//! A [`Workload`] runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the
-//! records. `small_unless_soak` returns its first argument, or its second in a long soak run.
+//! A [`Workload`] runs concurrent writers and returns the *history* of their commits, with which
+//! `judge_topics` compares the records. `small_unless_soak` returns its first argument, or its
+//! second in a long soak run.
 //!
-//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `wait_parked` takes
-//! such numbers. `kill_in_phase` starts a relay, and kills it once it has reached the phase of the switch that has the given
-//! index in `SWITCH_PHASES`.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`. `wait_parked` takes such numbers. `kill_in_phase` starts a relay, and kills it once
+//! it has reached the phase of the switch that has the given index in `SWITCH_PHASES`.
 
 use rand::Rng;
 
@@ -72,7 +75,8 @@ impl Fixture {
         Relay::start(self.settings_for(mode))
     }
 
-    /// Waits until the relay has switched to `mode`: it has caught up on its new slot, or has dropped its old one.
+    /// Waits until the relay has switched to `mode`: it has caught up on its new slot, or has
+    /// dropped its old one.
     async fn wait_for_switch(&self, relay: &mut Relay, mode: Mode) {
         let to_wal = mode == Mode::Wal;
         // A healthy relay reports this state in both modes.
@@ -85,10 +89,11 @@ impl Fixture {
         })
         .await;
         if to_wal {
-            // The switch ends once a backfill has sent the rows that precede the slot, and the stream has reached the end of the WAL.
+            // The switch ends once a backfill has sent the rows that precede the slot, and the
+            // stream has reached the end of the WAL.
             let database = &self.outbox.database;
-            // The backfill is done when no table is pinned. Despite its name, the column `resend` of the row `<slot>/state`
-            // holds the JSON entries of the tables.
+            // The backfill is done when no table is pinned. Despite its name, the column `resend`
+            // of the row `<slot>/state` holds the JSON entries of the tables.
             let done = "SELECT slot FROM pgoutbox.relay WHERE slot LIKE '%/state' AND NOT resend @? '$.tables.*.pin'";
             wait_until("the backfill", async || database.sql().value(done).await).await;
             database.wait_confirmed(database.wal_end().await).await;
@@ -97,7 +102,8 @@ impl Fixture {
     }
 }
 
-/// The relay is restarted in the other mode after every 100 events, which must cause only a few duplicates.
+/// The relay is restarted in the other mode after every 100 events, which must cause only a few
+/// duplicates.
 async fn repeated_switches_under_load_lose_and_reorder_nothing(server: Server) {
     let fixture = Fixture::new(server, "switch").await;
     let load = Workload::endless().start(&fixture.outbox.database).await;
@@ -147,7 +153,8 @@ async fn switches_by_reload_lose_and_reorder_nothing(server: Server) {
     assert!(relay.terminate().await.success());
 }
 
-/// One topic rejects every record until the last kill, so that the switches also involve parked events.
+/// One topic rejects every record until the last kill, so that the switches also involve parked
+/// events.
 async fn kills_during_switches_lose_and_reorder_nothing(server: Server) {
     let fixture = Fixture::new(server, "switchkill").await;
     // The topic has three partitions and one replica.
@@ -155,8 +162,9 @@ async fn kills_during_switches_lose_and_reorder_nothing(server: Server) {
     let load = Workload::endless().start(&fixture.outbox.database).await;
     let mut reader = Reader::new(&fixture.outbox.topics);
     for turn in 0..small_unless_soak(12, 60) {
-        // Two runs in WAL mode alternate with two in polling mode. The former are killed after a random stage of creating
-        // the slot, and the latter after stage 0, which is the start of the process.
+        // Two runs in WAL mode alternate with two in polling mode. The former are killed after a
+        // random stage of creating the slot, and the latter after stage 0, which is the
+        // start of the process.
         let (stage, settings) = match turn % 4 {
             0 | 1 => (rand::rng().random_range(0..SWITCH_PHASES.len()), &fixture.wal_settings),
             _ => (0, &fixture.outbox.settings),
@@ -175,13 +183,14 @@ async fn kills_during_switches_lose_and_reorder_nothing(server: Server) {
     ));
 }
 
-/// Asserts that the checker found no violation, but allows a duplicate to differ from its original. A streamed record
-/// has the time of its commit, whereas a polled one has the time of its row.
+/// Asserts that the checker found no violation, but allows a duplicate to differ from its original.
+/// A streamed record has the time of its commit, whereas a polled one has the time of its row.
 fn assert_clean_except_for_changed_duplicates(report: Report) {
     Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
 }
 
-/// Creating a slot waits for every open transaction. The relay must keep polling until the slot exists.
+/// Creating a slot waits for every open transaction. The relay must keep polling until the slot
+/// exists.
 async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
@@ -200,7 +209,8 @@ async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     reader.read_count(5);
     relay.wait_for_log(&["slot creation is waiting for transaction"]).await;
 
-    // Cover an edge case: the newest transaction before the slot's snapshot has aborted, so the slot never sends its commit.
+    // Cover an edge case: the newest transaction before the slot's snapshot has aborted, so the
+    // slot never sends its commit.
     database.sql().run("BEGIN; SELECT pg_current_xact_id(); ROLLBACK").await;
     open.run("COMMIT").await;
     fixture.wait_for_switch(&mut relay, Mode::Wal).await;
@@ -230,7 +240,8 @@ async fn streamed_rows_are_not_redelivered_when_polling_by_status_column(server:
     }
     reader.read_count(50);
 
-    // The stored progress, a snapshot in `published_to`, covers the rows shortly after their delivery.
+    // The stored progress, a snapshot in `published_to`, covers the rows shortly after their
+    // delivery.
     let all_processed = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
                      FROM outbox, (SELECT published_to FROM pgoutbox.relay) AS relay";
     wait_until("all of it to be known as published", async || {
@@ -246,7 +257,8 @@ async fn streamed_rows_are_not_redelivered_when_polling_by_status_column(server:
     assert_eq!(reader.read_to_end().len(), 51, "nothing is sent twice");
 }
 
-/// `check` names the slot and the command that drops it, both for the relay that owns the slot and for another relay.
+/// `check` names the slot and the command that drops it, both for the relay that owns the slot and
+/// for another relay.
 async fn check_reports_a_slot_left_by_an_unfinished_switch(server: Server) {
     let fixture = Fixture::new(server, "switchleft").await;
     let name = fixture.outbox.database.name();
@@ -267,8 +279,8 @@ async fn check_reports_a_slot_left_by_an_unfinished_switch(server: Server) {
     }
 }
 
-/// Simulates a relay that was killed right after it recreated its slot. The next relay must replace that slot, or
-/// neither polling nor the slot would deliver event 2.
+/// Simulates a relay that was killed right after it recreated its slot. The next relay must replace
+/// that slot, or neither polling nor the slot would deliver event 2.
 async fn a_slot_recreated_during_a_switch_loses_no_row(server: Server) {
     let fixture = Fixture::new(server, "switchagain").await;
     let database = &fixture.outbox.database;
@@ -289,8 +301,8 @@ async fn a_slot_recreated_during_a_switch_loses_no_row(server: Server) {
     Reader::new(topics).read_until("both events", |all| deduplicated_texts(all).len() == 2);
 }
 
-/// The event is polled and parked while the slot is being created. Neither the slot nor a later poll reads it again,
-/// so every switch must keep the parked event.
+/// The event is polled and parked while the slot is being created. Neither the slot nor a later
+/// poll reads it again, so every switch must keep the parked event.
 async fn a_parked_event_outlives_every_switch(server: Server) {
     let fixture = Fixture::new(server, "switchparked").await;
     let database = &fixture.outbox.database;

@@ -1,12 +1,14 @@
 //! Tests the triggers of `init --notify`, which wake a polling relay when a row is inserted.
 //!
 //! The poll interval is one hour, so a regular poll cannot make these tests pass.
-//! A `PolledOutbox` has a database that is set up for polling, Kafka topics, and the relay's settings. An event is
-//! inserted with its aggregate type, its aggregate ID and a number that identifies it.
+//! A `PolledOutbox` has a database that is set up for polling, Kafka topics, and the relay's
+//! settings. An event is inserted with its aggregate type, its aggregate ID and a number that
+//! identifies it.
 //!
-//! `wait_parked` takes such numbers, and `wait_settled` waits until the stored progress covers every row. `with_short_waits`
-//! limits the relay's backoff to 3 s, and makes it park held events after 1 s. `read_count(n)` waits until Kafka has n records in total.
-//! Strings such as `woken` and `deaf` only become part of the names of a test's database, slot and topics.
+//! `wait_parked` takes such numbers, and `wait_settled` waits until the stored progress covers
+//! every row. `with_short_waits` limits the relay's backoff to 3 s, and makes it park held events
+//! after 1 s. `read_count(n)` waits until Kafka has n records in total. Strings such as `woken` and
+//! `deaf` only become part of the names of a test's database, slot and topics.
 
 use super::PolledOutbox;
 use crate::support::{Database, PrivatePooler, Reader, Relay, Server, Settings, wait_until};
@@ -40,7 +42,8 @@ fn drop_relay(database: &Database, settings: &Settings) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The end of a query that selects the SQL sessions in which the relay, named `orders`, listens for notifications.
+/// The end of a query that selects the SQL sessions in which the relay, named `orders`, listens for
+/// notifications.
 const FROM_IDLE_LISTENERS: &str = "FROM pg_stat_activity WHERE datname = current_database()
                          AND application_name = 'pgoutbox:orders listener' AND query LIKE '%LISTEN%' AND state = 'idle'";
 
@@ -53,8 +56,9 @@ async fn wait_listening(database: &Database) {
     .await;
 }
 
-/// The triggers work for a partitioned table whose name needs quoting, for a writer that has only the INSERT privilege,
-/// with two relays on the same tables, and after the listening connection is lost.
+/// The triggers work for a partitioned table whose name needs quoting, for a writer that has only
+/// the INSERT privilege, with two relays on the same tables, and after the listening connection is
+/// lost.
 async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
     let mut outbox = PolledOutbox::create(server, "woken").await;
     let name = outbox.database.name().to_owned();
@@ -75,7 +79,8 @@ async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
         .with("source.postgres.poll_interval", "1h")
         .with("source.postgres.tables", tables);
 
-    // Each relay gets its own trigger on each of the two tables, and a repeated `init` creates none.
+    // Each relay gets its own trigger on each of the two tables, and a repeated `init` creates
+    // none.
     let database = &outbox.database;
     let other_relay = outbox.settings.clone().with("source.postgres.slot", format!("{name}_other"));
     for settings in [&outbox.settings, &other_relay] {
@@ -111,7 +116,8 @@ async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
     assert_eq!(reader.read_to_end().len(), 10, "nothing is sent twice");
     drop(relay);
 
-    // `drop` removes only the relay's own triggers. The last relay also removes the schema, and inserts still work.
+    // `drop` removes only the relay's own triggers. The last relay also removes the schema, and
+    // inserts still work.
     let count_triggers = "SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'pgoutbox%'";
     let output = drop_relay(database, &outbox.settings);
     assert_eq!(output.matches("dropped  trigger").count(), 2, "{output}");
@@ -129,7 +135,8 @@ async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
     database.sql().run(&format!("DROP OWNED BY {name}_writer; DROP ROLE {name}_writer")).await;
 }
 
-/// A pooler does not forward notifications. The relay logs that and polls frequently instead, and `check` reports it.
+/// A pooler does not forward notifications. The relay logs that and polls frequently instead, and
+/// `check` reports it.
 async fn a_relay_behind_a_pooler_delivers_without_notifications(server: Server) {
     let outbox = outbox_with_notify(server, "deaf").await;
     let pooler = PrivatePooler::start(&outbox.database).await;
@@ -154,7 +161,8 @@ async fn a_relay_behind_a_pooler_delivers_without_notifications(server: Server) 
     assert!(checked.contains("wakes the relay for new rows"), "{checked}");
 }
 
-/// Neither the retry of a parked event, nor the next event of its key, nor the stored position waits for a regular poll.
+/// Neither the retry of a parked event, nor the next event of its key, nor the stored position
+/// waits for a regular poll.
 async fn a_parked_event_does_not_wait_for_the_next_poll(server: Server) {
     let outbox = outbox_with_notify(server, "wokenpark").await;
     let database = &outbox.database;

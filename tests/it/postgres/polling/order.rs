@@ -1,4 +1,5 @@
-//! Tests the order in which polling and streaming deliver the events that concurrent writers insert for one aggregate.
+//! Tests the order in which polling and streaming deliver the events that concurrent writers insert
+//! for one aggregate.
 
 use super::PolledOutbox;
 use crate::support::{
@@ -7,12 +8,15 @@ use crate::support::{
 
 in_fast_suite!(both_modes_agree_on_the_order_if_writers_lock_the_aggregate);
 
-/// Polling delivers events in insert order, and streaming in commit order. The two agree if the writers lock the aggregate.
+/// Polling delivers events in insert order, and streaming in commit order. The two agree if the
+/// writers lock the aggregate.
 ///
-/// Three pairs of writers insert the events 1 to 6. The first pair takes no lock, so event 2 commits before event 1.
+/// Three pairs of writers insert the events 1 to 6. The first pair takes no lock, so event 2
+/// commits before event 1.
 async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Server) {
-    // `PolledOutbox` has the table, topics and settings of a polling relay. A second, streaming relay gets its own topics and slot.
-    // It needs the `REPLICATION` attribute on the relays' role, which is named after the database.
+    // `PolledOutbox` has the table, topics and settings of a polling relay. A second, streaming
+    // relay gets its own topics and slot. It needs the `REPLICATION` attribute on the relays'
+    // role, which is named after the database.
     let outbox = PolledOutbox::create(server, "pollorder").await;
     let database = &outbox.database;
     let name = outbox.database.name();
@@ -28,7 +32,8 @@ async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Ser
         "SELECT FROM orders WHERE id = 'a' FOR UPDATE",
         "UPDATE orders SET version = version + 1 WHERE id = 'a'",
     ];
-    // In each pair, the first writer inserts event `n` and keeps its transaction open, while the second tries to commit event `n + 1`.
+    // In each pair, the first writer inserts event `n` and keeps its transaction open, while the
+    // second tries to commit event `n + 1`.
     for (lock, n) in locks.into_iter().zip([1, 3, 5]) {
         let first = database.connect().await;
         let second = database.connect().await;

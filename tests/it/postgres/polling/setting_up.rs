@@ -1,7 +1,9 @@
-//! Tests the SQL that `pgoutbox init` prints for a polling relay, and its prompt about existing rows.
+//! Tests the SQL that `pgoutbox init` prints for a polling relay, and its prompt about existing
+//! rows.
 //!
-//! The mode `table` means polling. `database.insert` takes an aggregate type, a key and an event number, and `read_count(n)` waits until
-//! Kafka has `n` records in total. The string that is passed when a `Database` or `Topics` is created is only a label in its name.
+//! The mode `table` means polling. `database.insert` takes an aggregate type, a key and an event
+//! number, and `read_count(n)` waits until Kafka has `n` records in total. The string that is
+//! passed when a `Database` or `Topics` is created is only a label in its name.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -42,7 +44,8 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
 
     let _relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&topics);
-    // The poll interval is one hour, so these events arrive only if the script's trigger wakes the relay.
+    // The poll interval is one hour, so these events arrive only if the script's trigger wakes the
+    // relay.
     for n in 1..=3 {
         database
             .sql()
@@ -52,8 +55,8 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
     }
 }
 
-/// The two existing rows are sent only if the operator answers yes. An invalid answer repeats the question.
-/// A third row, inserted after `init`, is always sent.
+/// The two existing rows are sent only if the operator answers yes. An invalid answer repeats the
+/// question. A third row, inserted after `init`, is always sent.
 async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
     for (answer, expected_records) in [("n", 1), ("perhaps\nYes", 3)] {
         let database = Database::create(server, "pollask").await;

@@ -1,7 +1,8 @@
 //! Tests polling with a status column, in which the relay marks each delivered row.
 //!
-//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `database.insert(aggregate_type, aggregate_id, N)`
-//! commits event number N, whose payload is `{"n": N}`. `code_spans` returns the parts of a text that are between backticks.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is
+//! `{"n": N}`. `code_spans` returns the parts of a text that are between backticks.
 //! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise.
 
 use rand::Rng;
@@ -20,8 +21,8 @@ on_postgres!(
     a_backlog_without_statistics_is_not_sorted_on_disk
 );
 
-/// One table has only a conventional `processed_at` timestamp, and the other a configured text status. Every row is delivered
-/// and marked, although the relay is killed repeatedly.
+/// One table has only a conventional `processed_at` timestamp, and the other a configured text
+/// status. Every row is delivered and marked, although the relay is killed repeatedly.
 async fn rows_are_marked_once_they_are_delivered(server: Server) {
     let database = Database::create(server, "marks").await;
     let sql = database.sql();
@@ -32,7 +33,8 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
     )
     .await;
     let topics = Topics::new(&kafka_brokers(), "marks");
-    // The tables have no aggregate columns, so use a constant as the aggregate type, and the column `type` as the aggregate ID.
+    // The tables have no aggregate columns, so use a constant as the aggregate type, and the column
+    // `type` as the aggregate ID.
     let columns = json!({"aggregate_type": {"value": "message"}, "aggregate_id": "type"});
     let mark = json!({"column": "status", "unsent": "new", "sent": "done"});
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table").with(
@@ -43,14 +45,16 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
         ]),
     );
 
-    // These rows precede `init`. They are unmarked, as a previous poller would leave them, so they must be delivered too.
+    // These rows precede `init`. They are unmarked, as a previous poller would leave them, so they
+    // must be delivered too.
     let insert = "INSERT INTO outbox_messages (type, payload) VALUES ('t', '{}');
                   INSERT INTO events (type, payload) SELECT 't', '{}' FROM generate_series(1, 3)";
     sql.run(insert).await;
     Relay::init(&settings, &database.admin_url());
 
     let mut reader = Reader::new(&topics);
-    // Each relay is killed as soon as one more record has arrived. The insert after the kill ensures that the next relay has work.
+    // Each relay is killed as soon as one more record has arrived. The insert after the kill
+    // ensures that the next relay has work.
     for _ in 0..small_unless_soak(5, 20) {
         let mut relay = Relay::start(&settings);
         for _ in 0..rand::rng().random_range(0..20) {
@@ -83,8 +87,9 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     database.insert("order", "a", 1).await;
     let topics = Topics::new(&kafka_brokers(), "nomark");
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
-    // `from_run` runs `pgoutbox run` without further arguments, and captures the error with which it refuses to start. The exit code
-    // must be 1. The commands in the error's fix are an SQL statement and then `init`.
+    // `from_run` runs `pgoutbox run` without further arguments, and captures the error with which
+    // it refuses to start. The exit code must be 1. The commands in the error's fix are an SQL
+    // statement and then `init`.
     let refusal = Refusal::from_run(&settings, &[]).await;
     let refusal = refusal.assert_error(1, &["public.outbox", "cannot be polled"]);
     let fix = code_spans(&refusal.fix);
@@ -98,7 +103,8 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     assert_eq!(reader.read_to_end()[0].text(), "{\"n\": 2}");
 }
 
-/// With `temp_file_limit = 0`, a query that sorts the whole backlog would fail, and no row would be marked.
+/// With `temp_file_limit = 0`, a query that sorts the whole backlog would fail, and no row would be
+/// marked.
 async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
     let database = Database::create(server, "unsorted").await;
     let sql = database.sql();
@@ -119,9 +125,10 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
         .await;
 }
 
-/// The row of event 1 is updated before it is marked, as when a second relay sets its own status column. Without a primary key,
-/// the relay cannot find the new row version to mark it, and may deliver event 1 again. It must then repeat event 2 as well, so
-/// that the key ends on its newest event.
+/// The row of event 1 is updated before it is marked, as when a second relay sets its own status
+/// column. Without a primary key, the relay cannot find the new row version to mark it, and may
+/// deliver event 1 again. It must then repeat event 2 as well, so that the key ends on its newest
+/// event.
 async fn updating_a_row_in_flight_without_a_primary_key_leaves_the_newest_event_last(
     server: Server,
 ) {
@@ -134,9 +141,9 @@ async fn deleting_a_row_in_flight_without_a_primary_key_causes_no_duplicates(ser
     assert_eq!(deliver_with_concurrent_change(server, "DELETE FROM outbox").await, [1, 2]);
 }
 
-/// Delivers events 1 and 2 of one ordering key from a table without a primary key or creation time, and returns the
-/// delivered IDs in order. The statement `change` applies to the first row. It commits after both events are delivered, but
-/// before the relay can mark them.
+/// Delivers events 1 and 2 of one ordering key from a table without a primary key or creation time,
+/// and returns the delivered IDs in order. The statement `change` applies to the first row. It
+/// commits after both events are delivered, but before the relay can mark them.
 async fn deliver_with_concurrent_change(server: Server, change: &str) -> Vec<u32> {
     let database = Database::create(server, "keyless").await;
     let sql = database.sql();

@@ -1,19 +1,22 @@
-//! Tests that only one instance of a relay polls at a time, and that a standby instance takes over if it stops or hangs.
+//! Tests that only one instance of a relay polls at a time, and that a standby instance takes over
+//! if it stops or hangs.
 //!
-//! A `PolledOutbox` is an outbox that is set up for polling, with Kafka topics and a relay's settings. `Database::insert`
-//! commits an event from its aggregate type, aggregate ID and number.
+//! A `PolledOutbox` is an outbox that is set up for polling, with Kafka topics and a relay's
+//! settings. `Database::insert` commits an event from its aggregate type, aggregate ID and number.
 //!
-//! Event number N has the payload `{"n": N}`. The active instance reports the state `streaming`, even though it polls. It holds a
-//! lease in the database, which expires if the instance hangs.
+//! Event number N has the payload `{"n": N}`. The active instance reports the state `streaming`,
+//! even though it polls. It holds a lease in the database, which expires if the instance hangs.
 //!
-//! `read_count` waits until that many records have arrived in total. Strings such as `pollhold` are only labels in the database's name.
+//! `read_count` waits until that many records have arrived in total. Strings such as `pollhold` are
+//! only labels in the database's name.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
 
 on_postgres!(a_second_relay_takes_over, a_relay_that_hangs_is_replaced);
 
-/// The standby's status names the active instance as the `holder`. A takeover after a clean stop causes no duplicates.
+/// The standby's status names the active instance as the `holder`. A takeover after a clean stop
+/// causes no duplicates.
 async fn a_second_relay_takes_over(server: Server) {
     let outbox = PolledOutbox::create(server, "pollhold").await;
     let mut first = Relay::streaming(&outbox.settings).await;

@@ -1,8 +1,9 @@
-//! Tests polling with one outbox table per tenant, selected by a pattern. An unreadable table must not delay the others.
+//! Tests polling with one outbox table per tenant, selected by a pattern. An unreadable table must
+//! not delay the others.
 //!
-//! `PolledOutbox` has a database with `public.outbox`, Kafka topics and the settings of a polling relay. `read_count(n)`
-//! waits for `n` records in total, and `code_spans` returns the statements that a fix has between backticks. The relay's role is
-//! named after the test's database.
+//! `PolledOutbox` has a database with `public.outbox`, Kafka topics and the settings of a polling
+//! relay. `read_count(n)` waits for `n` records in total, and `code_spans` returns the statements
+//! that a fix has between backticks. The relay's role is named after the test's database.
 
 use serde_json::json;
 
@@ -16,7 +17,8 @@ on_postgres!(
     an_explicitly_listed_table_without_a_grant_halts_until_it_is_granted,
 );
 
-/// Creates the table `tenant_<name>.outbox` for each of `names`, and initializes a relay that polls `tenant_*.outbox`.
+/// Creates the table `tenant_<name>.outbox` for each of `names`, and initializes a relay that polls
+/// `tenant_*.outbox`.
 async fn outbox_with_tenants(server: Server, name_hint: &str, names: &[&str]) -> PolledOutbox {
     let mut outbox = PolledOutbox::create(server, name_hint).await;
     for name in names {
@@ -45,7 +47,8 @@ fn insert_event_sql(tenant: &str, n: usize) -> String {
     )
 }
 
-/// The rows of the unreadable tenant are delivered once the grant is restored, even after a restart.
+/// The rows of the unreadable tenant are delivered once the grant is restored, even after a
+/// restart.
 async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) {
     let outbox = outbox_with_tenants(server, "denied", &["a", "b", "c"]).await;
     let database = &outbox.database;
@@ -90,7 +93,8 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
     assert!(relay.terminate().await.success());
 }
 
-/// Each new tenant's first row is inserted by the transaction that creates its table, before the relay can know the table.
+/// Each new tenant's first row is inserted by the transaction that creates its table, before the
+/// relay can know the table.
 async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
     let outbox = outbox_with_tenants(server, "tenants", &["a"]).await;
     let sql = outbox.database.sql();
@@ -112,7 +116,8 @@ async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
     assert_eq!(deduplicated_texts(records).len(), records.len(), "nothing is sent twice");
 }
 
-/// The relay halts with a GRANT statement as its fix, and resumes without a restart once that has run.
+/// The relay halts with a GRANT statement as its fix, and resumes without a restart once that has
+/// run.
 async fn an_explicitly_listed_table_without_a_grant_halts_until_it_is_granted(server: Server) {
     let outbox = PolledOutbox::create(server, "nogrant").await;
     let name = outbox.database.name();
@@ -128,8 +133,9 @@ async fn an_explicitly_listed_table_without_a_grant_halts_until_it_is_granted(se
     Reader::new(&outbox.topics).read_count(1);
 }
 
-/// With more than 50 tables, the poller uses prepared statements to find those with new rows. This test has 55
-/// tables, to check that those statements also find a row whose transaction commits after later ones.
+/// With more than 50 tables, the poller uses prepared statements to find those with new rows. This
+/// test has 55 tables, to check that those statements also find a row whose transaction commits
+/// after later ones.
 async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
     let names = Vec::from_iter((0..55).map(|n| n.to_string()));
     let outbox =

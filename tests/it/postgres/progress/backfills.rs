@@ -1,19 +1,22 @@
-//! Tests that a backfill loses and reorders nothing when transactions commit while it is being prepared or is running.
+//! Tests that a backfill loses and reorders nothing when transactions commit while it is being
+//! prepared or is running.
 //!
-//! A backfill waits for the table's open writers, measures the *range* of the order column that it will read, and waits
-//! for the writers again. Its cursor, `after`, is the order value that it has reached. A polling *round*, which reads
-//! the rows that were committed since the previous round, has such a cursor too.
+//! A backfill waits for the table's open writers, measures the *range* of the order column that it
+//! will read, and waits for the writers again. Its cursor, `after`, is the order value that it has
+//! reached. A polling *round*, which reads the rows that were committed since the previous round,
+//! has such a cursor too.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! Filler rows have the payload `{}` and another aggregate. They only slow down a *throttled* relay, which sends 20 events per second.
-//! Removing the outbox from the publication and adding it again causes a gap, and thus a backfill.
-//! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
-//! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! Filler rows have the payload `{}` and another aggregate. They only slow down a *throttled*
+//! relay, which sends 20 events per second. Removing the outbox from the publication and adding it
+//! again causes a gap, and thus a backfill. Conditions on the stored state read two JSON values:
+//! `checkpoint` holds the progress and the read cursors, and `registry` holds one entry per table,
+//! which has a `pin` until the table's gap is backfilled.
 //!
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. `delivered_numbers` includes the duplicates. The setting `mode` is `wal` to stream from a slot, or `table` to
-//! poll.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those
+//! events in that order, ignoring duplicates. `delivered_numbers` includes the duplicates. The
+//! setting `mode` is `wal` to stream from a slot, or `table` to poll.
 
 use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, delivered_numbers, expect_equal,
@@ -21,11 +24,14 @@ use super::fixture::{
 };
 use crate::support::{Relay, Sql, wait_until};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. The sabotages are:
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. The
+// sabotages are:
 //
-// - `skip_first_wait` and `skip_second_wait` omit the wait for open writers before or after the range is measured.
+// - `skip_first_wait` and `skip_second_wait` omit the wait for open writers before or after the
+//   range is measured.
 // - `unbounded_backfill` reads beyond the end of the range.
-// - `discard_overlap` discards all that the slot streams from the backfilled period, even the events that the backfill did not send.
+// - `discard_overlap` discards all that the slot streams from the backfilled period, even the
+//   events that the backfill did not send.
 scenarios!(
     a_writer_from_within_the_gap_is_awaited unless "skip_first_wait",
     a_writer_within_the_range_is_awaited unless "skip_second_wait",
@@ -40,8 +46,9 @@ scenarios!(
     the_fix_names_a_backfill_condition_whose_column_is_missing,
 );
 
-/// Returns an SQL condition that holds once the stored state says that the backfill is waiting for `writer`.
-/// In the regular expression, `\M` matches the end of a word, so that a longer process ID does not match.
+/// Returns an SQL condition that holds once the stored state says that the backfill is waiting for
+/// `writer`. In the regular expression, `\M` matches the end of a word, so that a longer process ID
+/// does not match.
 async fn waiting_for_writer_condition(writer: &Sql) -> String {
     format!(
         "registry::text ~ 'transaction of pid {}\\M'",
@@ -49,8 +56,9 @@ async fn waiting_for_writer_condition(writer: &Sql) -> String {
     )
 }
 
-/// Opens a transaction that inserts events 1 and 2. Committed filler rows lie between them, on which a throttled backfill
-/// spends 100 s. One more filler row follows event 2, so that the visible rows extend beyond event 2.
+/// Opens a transaction that inserts events 1 and 2. Committed filler rows lie between them, on
+/// which a throttled backfill spends 100 s. One more filler row follows event 2, so that the
+/// visible rows extend beyond event 2.
 async fn open_writer_around_filler_rows(fixture: &Fixture) -> Sql {
     let writer = fixture.open_transaction(&insert_event_sql("outbox", 1)).await;
     fixture.insert_filler_rows(2000).await;
@@ -59,7 +67,8 @@ async fn open_writer_around_filler_rows(fixture: &Fixture) -> Sql {
     writer
 }
 
-/// Event 1 is inserted while the table is not published, and is still uncommitted when the backfill is prepared.
+/// Event 1 is inserted while the table is not published, and is still uncommitted when the backfill
+/// is prepared.
 async fn a_writer_from_within_the_gap_is_awaited(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
@@ -79,8 +88,9 @@ async fn a_writer_from_within_the_gap_is_awaited(fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// A second writer begins during the backfill's first wait, so only the second wait covers its rows. The transaction `earlier` prolongs
-/// the first wait: it holds the same lock as an `INSERT`, and so counts as an open writer.
+/// A second writer begins during the backfill's first wait, so only the second wait covers its
+/// rows. The transaction `earlier` prolongs the first wait: it holds the same lock as an `INSERT`,
+/// and so counts as an open writer.
 async fn a_writer_within_the_range_is_awaited(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[UNPUBLISH_OUTBOX, PUBLISH_OUTBOX].join(";")).await;
@@ -102,8 +112,8 @@ async fn a_writer_within_the_range_is_awaited(fixture: Fixture) -> ScenarioResul
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// A resumed backfill must stop at the end of its range. Otherwise, it would pass the uncommitted event 1, and send
-/// event 2 first.
+/// A resumed backfill must stop at the end of its range. Otherwise, it would pass the uncommitted
+/// event 1, and send event 2 first.
 async fn later_rows_are_left_to_the_slot(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[UNPUBLISH_OUTBOX, PUBLISH_OUTBOX].join(";")).await;
@@ -114,7 +124,8 @@ async fn later_rows_are_left_to_the_slot(fixture: Fixture) -> ScenarioResult {
 
     let writer = open_writer_around_filler_rows(&fixture).await;
     let mut relay = Relay::start(&fixture.throttled_settings());
-    // The range ends at 60, and event 1 has the order value 61. Only a sabotaged relay moves its cursor past that.
+    // The range ends at 60, and event 1 has the order value 61. Only a sabotaged relay moves its
+    // cursor past that.
     fixture
         .wait_for_stored_state(
             "checkpoint @@ '$.backfill.after > 61' OR NOT registry @? '$.tables.*.pin'",
@@ -125,8 +136,8 @@ async fn later_rows_are_left_to_the_slot(fixture: Fixture) -> ScenarioResult {
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// The backfill and the slot both have event 2, which must be sent once. The row of event 3 is deleted, so the relay must
-/// take that event from the slot.
+/// The backfill and the slot both have event 2, which must be sent once. The row of event 3 is
+/// deleted, so the relay must take that event from the slot.
 async fn only_backfilled_events_are_suppressed(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture
@@ -151,7 +162,8 @@ async fn only_backfilled_events_are_suppressed(fixture: Fixture) -> ScenarioResu
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3, 4])
 }
 
-/// The resend of event 2 is requested while the throttled relay is still sending the filler rows that precede events 1 and 2.
+/// The resend of event 2 is requested while the throttled relay is still sending the filler rows
+/// that precede events 1 and 2.
 async fn a_resend_does_not_overtake_the_backlog(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.insert_filler_rows(60).await;
@@ -165,7 +177,8 @@ async fn a_resend_does_not_overtake_the_backlog(fixture: Fixture) -> ScenarioRes
     expect_equal(&delivered_numbers(&relay), &[1, 2, 2])
 }
 
-/// Event 1 is uncommitted when the range is measured, and its order value is below that of every visible row.
+/// Event 1 is uncommitted when the range is measured, and its order value is below that of every
+/// visible row.
 async fn an_awaited_row_before_the_range_comes_first(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[UNPUBLISH_OUTBOX, PUBLISH_OUTBOX].join(";")).await;
@@ -209,8 +222,9 @@ async fn assign_order_values_during_backfill(
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// `init --prune` removes the state of a table that is no longer configured. When the table is added again, its backfill
-/// must start from the beginning. The first backfill excludes event 1 and is interrupted, so reusing its cursor would skip event 1.
+/// `init --prune` removes the state of a table that is no longer configured. When the table is
+/// added again, its backfill must start from the beginning. The first backfill excludes event 1 and
+/// is interrupted, so reusing its cursor would skip event 1.
 async fn a_pruned_table_leaves_no_cursor(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     fixture.insert_filler_rows(2000).await;
@@ -235,7 +249,8 @@ async fn a_replaced_order_column_restarts_a_round(mut fixture: Fixture) -> Scena
     let relay = Relay::start(&fixture.throttled_settings());
     fixture.wait_for_stored_state("checkpoint @@ '$.round.after > 1'").await;
 
-    // Without the filler rows, event 1 gets the new order value 1, which the round's cursor has already passed.
+    // Without the filler rows, event 1 gets the new order value 1, which the round's cursor has
+    // already passed.
     fixture.run_sql("DELETE FROM outbox WHERE payload = '{}'; ALTER TABLE outbox DROP seq, ADD seq bigserial").await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&relay, &[1, 2]).await

@@ -43,7 +43,8 @@ async fn a_backfill_condition_follows_renames(fixture: Fixture) -> ScenarioResul
 const SWAP_NAMES: &str = "ALTER TABLE outbox RENAME wanted TO spare;
     ALTER TABLE outbox RENAME unwanted TO wanted; ALTER TABLE outbox RENAME spare TO unwanted";
 
-/// Requests a backfill by `condition` from a table in which event 1 is `unwanted`, and event 2 is `wanted`.
+/// Requests a backfill by `condition` from a table in which event 1 is `unwanted`, and event 2 is
+/// `wanted`.
 async fn request_wanted_rows(fixture: &Fixture, condition: &str) {
     fixture.insert_event(1).await;
     fixture.insert_event(2).await;
@@ -111,7 +112,8 @@ async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture)
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// Leaves a polling relay with the stored filter `wanted` and no publication. Event 1 is `unwanted`, and event 2 is `wanted`.
+/// Leaves a polling relay with the stored filter `wanted` and no publication. Event 1 is
+/// `unwanted`, and event 2 is `wanted`.
 async fn store_row_filter(fixture: &mut Fixture) {
     fixture.run_sql("ALTER TABLE outbox ADD wanted boolean, ADD unwanted boolean").await;
     fixture.run_sql("ALTER PUBLICATION $name SET TABLE outbox WHERE (wanted)").await;
@@ -123,13 +125,15 @@ async fn store_row_filter(fixture: &mut Fixture) {
     fixture.run_sql("UPDATE outbox SET unwanted = (seq = 1), wanted = (seq = 2)").await;
 }
 
-/// Replaces `wanted` with an empty column, and expects event 2 once that is filled and confirmed as the printed fix says.
+/// Replaces `wanted` with an empty column, and expects event 2 once that is filled and confirmed as
+/// the printed fix says.
 async fn replace_and_confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER TABLE outbox DROP wanted; ALTER TABLE outbox ADD wanted boolean").await;
     confirm_column(fixture).await
 }
 
-/// Starts a relay, applies the `former_columns` entry that it asks for, and expects only the wanted event.
+/// Starts a relay, applies the `former_columns` entry that it asks for, and expects only the wanted
+/// event.
 async fn confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     let mut relay = Relay::start(&fixture.settings);
     let printed_setting = |status: &Value| {
@@ -201,7 +205,8 @@ async fn a_condition_without_numbers_waits_at_a_reused_name(
     replace_and_confirm_column(&mut fixture).await
 }
 
-/// Rewrites the stored state as that of an earlier release, under which the column `unwanted` was once called `wanted`.
+/// Rewrites the stored state as that of an earlier release, under which the column `unwanted` was
+/// once called `wanted`.
 async fn record_earlier_swap(fixture: &Fixture) {
     let update = r#"
         UPDATE pgoutbox.relay SET epoch = txid_current(),
@@ -211,7 +216,8 @@ async fn record_earlier_swap(fixture: &Fixture) {
     assert_eq!(fixture.sql.rows(update).await.len(), 1);
 }
 
-/// Like [`record_earlier_swap`], but the columns count as added since the history began, so one has replaced the other.
+/// Like [`record_earlier_swap`], but the columns count as added since the history began, so one has
+/// replaced the other.
 async fn record_earlier_reuse(fixture: &Fixture) {
     record_earlier_swap(fixture).await;
     fixture.run_sql(
@@ -242,7 +248,8 @@ async fn an_upgrade_keeps_a_filter_on_a_name_that_was_reused_earlier(
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-/// After the swap, the planner discards the survey's whole `WHERE` clause, because it contradicts a constraint.
+/// After the swap, the planner discards the survey's whole `WHERE` clause, because it contradicts a
+/// constraint.
 async fn a_swap_that_makes_the_condition_provably_false_skips_no_row(
     fixture: Fixture,
 ) -> ScenarioResult {

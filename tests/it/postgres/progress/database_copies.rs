@@ -1,8 +1,10 @@
-//! Tests `pgoutbox recover` on a copy of the database: it must not keep progress that would skip the copy's new events, and it
-//! can discard the original's parked events, scheduled events and open resend.
+//! Tests `pgoutbox recover` on a copy of the database: it must not keep progress that would skip
+//! the copy's new events, and it can discard the original's parked events, scheduled events and
+//! open resend.
 //!
-//! Event `n` has the payload `n`, and all numbered events belong to one aggregate. `advance_xid_sql(n)` uses up transaction IDs
-//! until the server reaches `n`. A new server's transaction IDs start well below 2000.
+//! Event `n` has the payload `n`, and all numbered events belong to one aggregate.
+//! `advance_xid_sql(n)` uses up transaction IDs until the server reaches `n`. A new server's
+//! transaction IDs start well below 2000.
 
 use serde_json::json;
 
@@ -83,7 +85,8 @@ async fn a_staging_copy_discards_pending_events_only_on_request(
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await
 }
 
-/// Asserts that `--accept` is neither offered nor obeyed, and returns the command that `recover` suggests instead.
+/// Asserts that `--accept` is neither offered nor obeyed, and returns the command that `recover`
+/// suggests instead.
 async fn assert_accept_is_refused(fixture: &Fixture) -> String {
     let refusal = Refusal::from_run(&fixture.settings, &[])
         .await

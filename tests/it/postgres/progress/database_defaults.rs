@@ -1,19 +1,23 @@
-//! Tests polling with unusual database defaults, which the relay's SQL sessions must override, and with a sequence that
-//! hands out blocks of values, so that the order column does not follow the insert order.
+//! Tests polling with unusual database defaults, which the relay's SQL sessions must override, and
+//! with a sequence that hands out blocks of values, so that the order column does not follow the
+//! insert order.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication.
 //!
-//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. The poller's connection has the application name
-//! `pgoutbox:orders`. `poll_by_status_column` replaces `xid` with the status column `processed_at`, and selects polling.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. The poller's connection
+//! has the application name `pgoutbox:orders`. `poll_by_status_column` replaces `xid` with the
+//! status column `processed_at`, and selects polling.
 
 use super::fixture::{
     Fixture, ScenarioResult, expect_equal, expect_first_deliveries, insert_event_sql,
 };
 use crate::support::{Relay, code_spans};
 
-// Each of these becomes a test. `expect_first_deliveries` checks the delivered events and their order, ignoring duplicates.
+// Each of these becomes a test. `expect_first_deliveries` checks the delivered events and their
+// order, ignoring duplicates.
 scenarios!(
     a_poll_that_waits_for_a_rewrite_loses_nothing,
     marking_causes_no_serialization_failure_in_a_writer,
@@ -21,7 +25,8 @@ scenarios!(
     a_sequence_that_hands_out_blocks_is_reported,
 );
 
-/// Under REPEATABLE READ, a poll whose snapshot precedes a table rewrite would see an empty table, and miss event 1.
+/// Under REPEATABLE READ, a poll whose snapshot precedes a table rewrite would see an empty table,
+/// and miss event 1.
 async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER TABLE outbox ADD attempts integer").await;
     fixture
@@ -37,7 +42,8 @@ async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> 
     let migration = fixture.open_transaction("ALTER TABLE outbox ALTER attempts TYPE bigint").await;
     relay.signal("CONT");
 
-    // The loop runs on the server, because a poll waits only 100 ms for its lock and a client could miss that.
+    // The loop runs on the server, because a poll waits only 100 ms for its lock and a client could
+    // miss that.
     let until_a_poll_waits = "DO $$ BEGIN LOOP
         PERFORM pg_stat_clear_snapshot();
         EXIT WHEN EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'pgoutbox:orders' AND wait_event_type = 'Lock');
@@ -47,8 +53,8 @@ async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// The writer reads the row that the relay then marks, and inserts a row that the relay's reads would have matched. If the relay
-/// inherited SERIALIZABLE, that cycle could abort the writer.
+/// The writer reads the row that the relay then marks, and inserts a row that the relay's reads
+/// would have matched. If the relay inherited SERIALIZABLE, that cycle could abort the writer.
 async fn marking_causes_no_serialization_failure_in_a_writer(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -93,8 +99,9 @@ async fn a_sequence_that_hands_out_blocks_is_reported(mut fixture: Fixture) -> S
         expect_equal(&check_output(&fixture).contains("out of order"), &false)?;
     }
 
-    // Simulate two application instances that alternate, with blocks of sequence values that start at 51 and at 1. The fix for
-    // `INCREMENT BY` has added a serial column. The relay must order by that column, because `seq` would put event 2 first.
+    // Simulate two application instances that alternate, with blocks of sequence values that start
+    // at 51 and at 1. The fix for `INCREMENT BY` has added a serial column. The relay must
+    // order by that column, because `seq` would put event 2 first.
     for (n, seq) in [(1, 51), (2, 1), (3, 52)] {
         fixture
             .run_sql(&format!(

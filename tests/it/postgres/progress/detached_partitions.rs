@@ -1,14 +1,16 @@
-//! Tests a polled partition that is detached, and then matches the configured pattern as a table of its own.
-//! It must inherit the progress and the receipts of its former parent.
+//! Tests a polled partition that is detached, and then matches the configured pattern as a table of
+//! its own. It must inherit the progress and the receipts of its former parent.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication.
 //!
-//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
-//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
-//! `delivered_numbers` includes the duplicates. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
-//! `wait_processed` waits until the stored progress covers all rows that a query on `outbox` sees.
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not
+//! run. `expect_first_deliveries` waits for the last of the given events, and requires exactly
+//! those events in that order, ignoring duplicates. `delivered_numbers` includes the duplicates.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `wait_processed` waits
+//! until the stored progress covers all rows that a query on `outbox` sees.
 
 use serde_json::json;
 
@@ -27,7 +29,8 @@ scenarios!(
 const DETACH: &str = "ALTER TABLE outbox DETACH PARTITION outbox_old";
 
 /// Partitions the outbox, starts a polling relay, and waits until event 1 is processed.
-/// Events with one digit go to the partition `outbox_old`, and those with two digits to `outbox_new`.
+/// Events with one digit go to the partition `outbox_old`, and those with two digits to
+/// `outbox_new`.
 async fn start_polling_partitions(fixture: &mut Fixture) -> Relay {
     fixture
         .run_sql(
@@ -56,8 +59,9 @@ async fn only_unprocessed_rows_are_sent(mut fixture: Fixture) -> ScenarioResult 
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
-/// Event 2 commits while the detach is pending, when queries on the parent no longer see its partition. Event 10 then advances the
-/// parent's progress past that commit. Once the partition is detached, the relay must nevertheless send event 2.
+/// Event 2 commits while the detach is pending, when queries on the parent no longer see its
+/// partition. Event 10 then advances the parent's progress past that commit. Once the partition is
+/// detached, the relay must nevertheless send event 2.
 async fn a_row_that_commits_during_a_concurrent_detach_is_sent(
     mut fixture: Fixture,
 ) -> ScenarioResult {

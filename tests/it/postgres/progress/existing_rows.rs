@@ -1,14 +1,17 @@
-//! Tests that `init --existing` and `--existing-where` send exactly the selected rows that precede the relay's setup.
+//! Tests that `init --existing` and `--existing-where` send exactly the selected rows that precede
+//! the relay's setup.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate. Each test starts before `init` has run. `expect_first_deliveries`
-//! checks the exact sequence of delivered events, ignoring duplicates.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate. Each test starts before
+//! `init` has run. `expect_first_deliveries` checks the exact sequence of delivered events,
+//! ignoring duplicates.
 //!
-//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `poll_by_status_column` replaces `xid` with the status
-//! column `processed_at`, and selects polling. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which
-//! proves that all its rows count as processed. `try_admin_command` returns whether a `pgoutbox` command succeeded, and its
-//! output. `code_spans` returns the parts of a text that are between backticks. In a condition on the stored state, `registry` is
-//! the JSON that has one entry per table.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `poll_by_status_column`
+//! replaces `xid` with the status column `processed_at`, and selects polling. `clean_until_empty`
+//! repeats `pgoutbox clean` until the table is empty, which proves that all its rows count as
+//! processed. `try_admin_command` returns whether a `pgoutbox` command succeeded, and its
+//! output. `code_spans` returns the parts of a text that are between backticks. In a condition on
+//! the stored state, `registry` is the JSON that has one entry per table.
 
 use serde_json::json;
 
@@ -69,8 +72,8 @@ async fn a_corrected_condition_applies_to_existing_rows_only(
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
-/// Event 1 is the only row of `outbox`, and its `processed_at` is set. `--existing send` must therefore send only event 2, the unmarked
-/// row of `outbox_2`.
+/// Event 1 is the only row of `outbox`, and its `processed_at` is set. `--existing send` must
+/// therefore send only event 2, the unmarked row of `outbox_2`.
 async fn a_table_whose_rows_are_all_marked_sends_no_history(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -96,8 +99,9 @@ async fn a_table_whose_rows_are_all_marked_sends_no_history(
 async fn logical_messages_written_before_the_first_run_are_kept(
     mut fixture: Fixture,
 ) -> ScenarioResult {
-    // One existing row makes the relay start with a backfill. The relay then prints two events: this row and the logical message.
-    // A filler row has no event number, so `expect_first_deliveries` sees only the message, which is event 1.
+    // One existing row makes the relay start with a backfill. The relay then prints two events:
+    // this row and the logical message. A filler row has no event number, so
+    // `expect_first_deliveries` sees only the message, which is event 1.
     fixture.insert_filler_rows(1).await;
     fixture.set_source_option("messages", json!([{"prefix": "outbox"}]));
     fixture.admin_command(&["init", "--existing", "send"]);
@@ -108,7 +112,8 @@ async fn logical_messages_written_before_the_first_run_are_kept(
 }
 
 async fn a_lock_does_not_restart_the_backfill(mut fixture: Fixture) -> ScenarioResult {
-    // At the throttled rate of 20 events per second, the backfill takes 10 s. It must still run when the lock is granted.
+    // At the throttled rate of 20 events per second, the backfill takes 10 s. It must still run
+    // when the lock is granted.
     let expected: Vec<_> = (1..=200).collect();
     fixture
         .run_sql(
@@ -122,10 +127,12 @@ async fn a_lock_does_not_restart_the_backfill(mut fixture: Fixture) -> ScenarioR
     relay.wait_printed(10).await;
 
     let lock = fixture.open_transaction("LOCK outbox").await;
-    // Wait until the stored entry of the pinned table records that the backfill has failed to read it.
+    // Wait until the stored entry of the pinned table records that the backfill has failed to read
+    // it.
     fixture.wait_for_stored_state("jsonb_path_exists(registry, '$.tables.*.pin.error[0]')").await;
-    // Until the backfill is done, the relay has no slot and polls. After each poll, it decides whether to create the slot.
-    // These events force several such decisions while the table is locked, and none of them may restart its backfill.
+    // Until the backfill is done, the relay has no slot and polls. After each poll, it decides
+    // whether to create the slot. These events force several such decisions while the table is
+    // locked, and none of them may restart its backfill.
     for n in 201..=203 {
         fixture.run_sql(&insert_event_sql("outbox_2", n)).await;
         wait_for_event(&relay, n).await;
@@ -159,7 +166,8 @@ async fn skip_applies_to_a_polled_status_column(mut fixture: Fixture) -> Scenari
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM outbox WHERE processed_at IS NULL)").await;
     expect_first_deliveries(&relay, &[3, 4]).await?;
 
-    // `init` has printed a `resend` command for the skipped rows. The first quoted text in that line is its start time.
+    // `init` has printed a `resend` command for the skipped rows. The first quoted text in that
+    // line is its start time.
     let notice =
         output.lines().find(|it| it.starts_with("skipped  2 rows")).ok_or(output.clone())?;
     let since = notice.split('\'').nth(1).ok_or(output.clone())?;
@@ -179,7 +187,8 @@ async fn a_condition_applies_to_a_polled_status_column(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[2, 3]).await
 }
 
-/// The first `init` leaves the unmarked event 1 to be sent. `--existing skip` then applies only to the added table, with event 2.
+/// The first `init` leaves the unmarked event 1 to be sent. `--existing skip` then applies only to
+/// the added table, with event 2.
 async fn skip_applies_to_an_added_table_with_a_status_column(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -1,7 +1,9 @@
-//! Provides the fixture of the progress tests: a private PostgreSQL server with an outbox, relayed to standard output.
+//! Provides the fixture of the progress tests: a private PostgreSQL server with an outbox, relayed
+//! to standard output.
 //!
-//! Event `n` has the payload `n`. All numbered events belong to one aggregate, so their order can be checked.
-//! A *scenario* is a test body that can also be run with a *fault*: a sabotage that must make it fail.
+//! Event `n` has the payload `n`. All numbered events belong to one aggregate, so their order can
+//! be checked. A *scenario* is a test body that can also be run with a *fault*: a sabotage that
+//! must make it fail.
 
 use std::fmt::Debug;
 
@@ -12,11 +14,12 @@ use crate::support::{
     versions_of, wait_until,
 };
 
-/// The result of a scenario, in which `Err` describes a violated guarantee. Any other failure panics, so that it cannot
-/// be mistaken for the effect of a fault.
+/// The result of a scenario, in which `Err` describes a violated guarantee. Any other failure
+/// panics, so that it cannot be mistaken for the effect of a fault.
 pub(super) type ScenarioResult = Result<(), String>;
 
-/// Removes the outbox from the publication, so that later inserts form a gap. `Fixture::run_sql` replaces `$name`.
+/// Removes the outbox from the publication, so that later inserts form a gap. `Fixture::run_sql`
+/// replaces `$name`.
 pub(super) const UNPUBLISH_OUTBOX: &str = "ALTER PUBLICATION $name DROP TABLE outbox";
 pub(super) const PUBLISH_OUTBOX: &str = "ALTER PUBLICATION $name ADD TABLE outbox";
 
@@ -35,7 +38,8 @@ pub(super) async fn run(
     fault: Option<&'static str>,
     scenario: impl AsyncFn(Fixture) -> ScenarioResult,
 ) {
-    // `versions_of` uses the name to assign each test to either the oldest or the newest version. The extended (soak) suite uses both.
+    // `versions_of` uses the name to assign each test to either the oldest or the newest version.
+    // The extended (soak) suite uses both.
     for server in versions_of(name, Server::BOTH) {
         let mut fixture = Fixture::new(server).await;
         fixture.settings.sabotage = fault;
@@ -49,13 +53,15 @@ pub(super) async fn run(
 }
 
 impl Fixture {
-    /// Starts a server and creates an outbox that can be streamed or polled. The caller runs `pgoutbox init`.
+    /// Starts a server and creates an outbox that can be streamed or polled. The caller runs
+    /// `pgoutbox init`.
     pub(super) async fn new(server: Server) -> Self {
         let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
         let database = Database::create_on(&postgres.cluster(), "progress").await;
         database.create_outbox().await;
         let sql = database.connect().await;
-        // Rows are backdated by a day, so that retention deletes them as soon as they are processed.
+        // Rows are backdated by a day, so that retention deletes them as soon as they are
+        // processed.
         sql.run(
             "ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id(),
                  ALTER created_at SET DEFAULT now() - interval '1 day'",
@@ -76,13 +82,15 @@ impl Fixture {
         self.set_source_option("tables", json!([table]));
     }
 
-    /// Replaces the `xid` column with the status column `processed_at`, and selects polling, which is `mode: table`.
+    /// Replaces the `xid` column with the status column `processed_at`, and selects polling, which
+    /// is `mode: table`.
     pub(super) async fn poll_by_status_column(&mut self) {
         self.run_sql("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
         self.set_source_option("mode", "table");
     }
 
-    /// Returns the settings of an independent relay on the same tables, with its own slot and publication.
+    /// Returns the settings of an independent relay on the same tables, with its own slot and
+    /// publication.
     pub(super) fn second_relay_settings(&self) -> Settings {
         let settings = self.settings.clone().with_free_http_port();
         settings
@@ -90,7 +98,8 @@ impl Fixture {
             .with("source.postgres.publication", "second")
     }
 
-    /// Returns settings that limit the relay to 20 events per second, and its window to five events.
+    /// Returns settings that limit the relay to 20 events per second, and its window to five
+    /// events.
     pub(super) fn throttled_settings(&self) -> Settings {
         self.settings
             .clone()
@@ -98,7 +107,8 @@ impl Fixture {
             .with("source.postgres.window", json!({"events": 5}))
     }
 
-    /// Runs SQL as the administrator. `$name` stands for the name of the database and of the relay's role, slot and publication.
+    /// Runs SQL as the administrator. `$name` stands for the name of the database and of the
+    /// relay's role, slot and publication.
     pub(super) async fn run_sql(&self, statements: &str) {
         self.sql.run(&statements.replace("$name", self.database.name())).await;
     }
@@ -116,7 +126,8 @@ impl Fixture {
         .await;
     }
 
-    /// Runs `statements` in a transaction on a new connection, and returns the connection with the transaction still open.
+    /// Runs `statements` in a transaction on a new connection, and returns the connection with the
+    /// transaction still open.
     pub(super) async fn open_transaction(&self, statements: &str) -> Sql {
         let sql = self.database.connect().await;
         sql.run(&format!("BEGIN; {statements}")).await;
@@ -129,11 +140,13 @@ impl Fixture {
         wait_until(condition, async || self.sql.rows(&query).await.pop()).await;
     }
 
-    /// Waits until an SQL condition holds for the stored state of every relay. That state is the row `<slot>/state`, which uses
-    /// two columns for other data than their names suggest. The condition can read them as two JSON values:
+    /// Waits until an SQL condition holds for the stored state of every relay. That state is the
+    /// row `<slot>/state`, which uses two columns for other data than their names suggest. The
+    /// condition can read them as two JSON values:
     ///
     /// - `checkpoint`, from the column `polled`, holds the progress and the read cursors.
-    /// - `registry`, from the column `resend`, holds one entry per table, which has a `pin` while the table is pinned.
+    /// - `registry`, from the column `resend`, holds one entry per table, which has a `pin` while
+    ///   the table is pinned.
     pub(super) async fn wait_for_stored_state(&self, condition: &str) {
         self.wait_for_sql(&format!(
             "SELECT bool_and({condition}) FROM (
@@ -152,7 +165,8 @@ impl Fixture {
         )
     }
 
-    /// Runs a `pgoutbox` subcommand with the administrator's URL and the fixture's settings, and asserts that it succeeds.
+    /// Runs a `pgoutbox` subcommand with the administrator's URL and the fixture's settings, and
+    /// asserts that it succeeds.
     #[track_caller]
     pub(super) fn admin_command(&self, words: &[&str]) {
         let (is_ok, output) = self.try_admin_command(&self.settings, words);
@@ -164,7 +178,8 @@ impl Fixture {
         Relay::streaming(&self.settings).await
     }
 
-    /// Runs `pgoutbox clean` with the relay's role, and returns the numbers of the events that remain in `table`.
+    /// Runs `pgoutbox clean` with the relay's role, and returns the numbers of the events that
+    /// remain in `table`.
     pub(super) async fn rows_left_after_clean(&self, table: &str) -> Vec<u32> {
         self.run_sql("GRANT DELETE ON ALL TABLES IN SCHEMA public TO $name").await;
         Relay::run_command_line(&self.settings, "pgoutbox clean --keep 1h");
@@ -172,7 +187,8 @@ impl Fixture {
         rows.iter().map(|row| row[0].as_ref().unwrap().parse().unwrap()).collect()
     }
 
-    /// Repeats `pgoutbox clean` until `table` is empty, which proves that all its rows counted as processed.
+    /// Repeats `pgoutbox clean` until `table` is empty, which proves that all its rows counted as
+    /// processed.
     pub(super) async fn clean_until_empty(&self, table: &str) {
         wait_until("every row to be published", async || {
             self.rows_left_after_clean(table).await.is_empty().then_some(())
@@ -183,7 +199,8 @@ impl Fixture {
     /// Waits until the stored progress of every relay covers all rows that are committed now.
     pub(super) async fn wait_processed(&self) {
         let xid = self.sql.value("SELECT max(xmin::text::bigint) FROM outbox").await.unwrap();
-        // The progress is a snapshot, which must see the newest row's transaction. A pinned table has its own, older progress.
+        // The progress is a snapshot, which must see the newest row's transaction. A pinned table
+        // has its own, older progress.
         let covers = format!(
             "pg_visible_in_snapshot('{xid}', (checkpoint #>> '{{progress,snapshot}}')::pg_snapshot)"
         );
@@ -193,7 +210,8 @@ impl Fixture {
         .await;
     }
 
-    /// Restores a dump of the database on a new server, and points `sql`, `postgres` and the settings at that server.
+    /// Restores a dump of the database on a new server, and points `sql`, `postgres` and the
+    /// settings at that server.
     pub(super) async fn restore_on_new_server(&mut self) {
         let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
         let name = self.database.name();
@@ -230,7 +248,8 @@ pub(super) fn emit_message_sql(n: u32) -> String {
     format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}')")
 }
 
-/// Returns a statement that commits empty transactions until the server has reached the transaction ID `xid`.
+/// Returns a statement that commits empty transactions until the server has reached the transaction
+/// ID `xid`.
 pub(super) fn advance_xid_sql(xid: u32) -> String {
     format!("DO $$ BEGIN WHILE pg_current_xact_id() < '{xid}' LOOP COMMIT; END LOOP; END $$")
 }
@@ -240,8 +259,8 @@ pub(super) fn delivered_numbers(relay: &Relay) -> Vec<u32> {
     relay.printed().iter().filter_map(|event| event["payload"].as_str()?.parse().ok()).collect()
 }
 
-/// Waits for the last event of `expected`, and checks that exactly these events were delivered, in this order.
-/// Only the first delivery of each event counts.
+/// Waits for the last event of `expected`, and checks that exactly these events were delivered, in
+/// this order. Only the first delivery of each event counts.
 pub(super) async fn expect_first_deliveries(relay: &Relay, expected: &[u32]) -> ScenarioResult {
     let last = expected.last().unwrap();
     let delivered = wait_until(&format!("event {last}"), async || {

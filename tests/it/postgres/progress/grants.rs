@@ -1,7 +1,8 @@
-//! Tests gaps in tables that the relay's role may not read yet. Later rows wait for the grant, unless the deployment
-//! evidently works without it.
+//! Tests gaps in tables that the relay's role may not read yet. Later rows wait for the grant,
+//! unless the deployment evidently works without it.
 //!
-//! A *tenant* is a table that the relay finds through a pattern. In SQL, `$name` stands for the relay's role and publication.
+//! A *tenant* is a table that the relay finds through a pattern. In SQL, `$name` stands for the
+//! relay's role and publication.
 
 use serde_json::json;
 
@@ -70,7 +71,8 @@ async fn a_new_tenant_waits_for_its_grant_until_one_has_gone_without(
     run_printed_fix(&fixture, &mut relay, "cannot read all its rows").await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
 
-    // A tenant that is published in the transaction that creates it has no gap, and streams without its grant.
+    // A tenant that is published in the transaction that creates it has no gap, and streams without
+    // its grant.
     fixture
         .run_sql(
             "CREATE TABLE outbox_3 (LIKE outbox INCLUDING ALL);
@@ -99,7 +101,8 @@ async fn column_grants_do_not_stall_the_stream(fixture: Fixture) -> ScenarioResu
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-/// Creates and publishes a table without a grant. The slot lacks the event `missed`, and has the next one.
+/// Creates and publishes a table without a grant. The slot lacks the event `missed`, and has the
+/// next one.
 async fn add_tenant_with_gap(fixture: &Fixture, table: &str, missed: u32) {
     fixture.run_sql(&format!("CREATE TABLE {table} (LIKE outbox INCLUDING ALL)")).await;
     fixture.run_sql(&insert_event_sql(table, missed)).await;

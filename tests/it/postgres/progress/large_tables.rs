@@ -1,19 +1,23 @@
-//! Tests backfills and long polling rounds of tables that lack an index, have stale statistics, or take long to read.
+//! Tests backfills and long polling rounds of tables that lack an index, have stale statistics, or
+//! take long to read.
 //!
-//! A *round* reads the rows that were committed since the previous round. Rounds and backfills read in pages, which the
-//! window limits, and must not scan the table for each page. The tests that count scans set a long `monitor.interval`,
-//! so that the monitor's queries do not distort the count.
+//! A *round* reads the rows that were committed since the previous round. Rounds and backfills read
+//! in pages, which the window limits, and must not scan the table for each page. The tests that
+//! count scans set a long `monitor.interval`, so that the monitor's queries do not distort the
+//! count.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication.
 //!
-//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
-//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
-//! `delivered_numbers` includes the duplicates. `throttled_settings` limits the relay to 20 events per second and five per page.
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not
+//! run. `expect_first_deliveries` waits for the last of the given events, and requires exactly
+//! those events in that order, ignoring duplicates. `delivered_numbers` includes the duplicates.
+//! `throttled_settings` limits the relay to 20 events per second and five per page.
 //! `UNPUBLISH_OUTBOX`
-//! removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The connection on which the relay reads tables
-//! has the application name `pgoutbox:orders`.
+//! removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The connection on
+//! which the relay reads tables has the application name `pgoutbox:orders`.
 
 use std::ops::RangeInclusive;
 
@@ -48,7 +52,8 @@ async fn insert_shuffled(fixture: &Fixture, events: &RangeInclusive<u32>) {
         .await;
 }
 
-/// Inserts the events 1 to `rows`, and requests a backfill of those that satisfy the SQL `condition`.
+/// Inserts the events 1 to `rows`, and requests a backfill of those that satisfy the SQL
+/// `condition`.
 async fn request_backfill(fixture: &Fixture, rows: u32, condition: &str) {
     insert_shuffled(fixture, &(1..=rows)).await;
     fixture.admin_command(&["init", "--existing", "send", "--existing-where", condition]);
@@ -57,8 +62,8 @@ async fn request_backfill(fixture: &Fixture, rows: u32, condition: &str) {
 async fn a_backfill_scans_its_table_a_few_times(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("window", json!({"events": 20}));
     fixture.settings = fixture.settings.clone().with("monitor.interval", "10m");
-    // The backfill must not mistake this index for one that can serve its pages. Neither a forward nor a backward scan of it gives
-    // `ORDER BY seq`, which is ascending with NULLs last.
+    // The backfill must not mistake this index for one that can serve its pages. Neither a forward
+    // nor a backward scan of it gives `ORDER BY seq`, which is ascending with NULLs last.
     fixture.run_sql("CREATE INDEX ON outbox (seq DESC NULLS LAST)").await;
     request_backfill(&fixture, 1000, "true").await;
     let scans = statistic_after_backfill(&fixture, "seq_scan + idx_scan").await?;
@@ -66,7 +71,8 @@ async fn a_backfill_scans_its_table_a_few_times(mut fixture: Fixture) -> Scenari
     if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
 }
 
-/// Without autovacuum, the table is never analyzed, so the planner has no statistics on its 1,000 rows.
+/// Without autovacuum, the table is never analyzed, so the planner has no statistics on its 1,000
+/// rows.
 async fn stale_statistics_do_not_make_each_page_read_all_remaining_rows(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -99,7 +105,8 @@ async fn polling_uses_a_partial_index_on_the_row_filter(mut fixture: Fixture) ->
     if scans > 0 { Ok(()) } else { Err("no plan has used the partial index".to_owned()) }
 }
 
-/// Runs a relay until it has delivered the events 1 to 1,000, and then reads `expression` from `pg_stat_user_tables`.
+/// Runs a relay until it has delivered the events 1 to 1,000, and then reads `expression` from
+/// `pg_stat_user_tables`.
 async fn statistic_after_backfill(fixture: &Fixture, expression: &str) -> Result<u32, String> {
     let mut relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &Vec::from_iter(1..=1000)).await?;
@@ -107,9 +114,11 @@ async fn statistic_after_backfill(fixture: &Fixture, expression: &str) -> Result
     Ok(final_statistic(fixture, expression).await)
 }
 
-/// Waits until the relay has disconnected, and reads `expression` from the outbox's row in `pg_stat_user_tables`.
+/// Waits until the relay has disconnected, and reads `expression` from the outbox's row in
+/// `pg_stat_user_tables`.
 async fn final_statistic(fixture: &Fixture, expression: &str) -> u32 {
-    // An SQL session reports its statistics when it ends. The relay's role has the name of the database.
+    // An SQL session reports its statistics when it ends. The relay's role has the name of the
+    // database.
     fixture
         .wait_for_sql(
             "NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = current_database())",
@@ -123,7 +132,8 @@ async fn rows_that_move_during_a_backfill_are_sent_in_order(fixture: Fixture) ->
     request_backfill(&fixture, 90, "true").await;
     // At 20 events per second and five per page, the backfill is still running when the rows move.
     let relay = Relay::start(&fixture.throttled_settings());
-    // Each statement moves rows physically, and runs once the event with the given number has been delivered.
+    // Each statement moves rows physically, and runs once the event with the given number has been
+    // delivered.
     let changes = [
         (1, "UPDATE outbox SET type = 'changed' WHERE seq IN (30, 31, 35)"),
         (40, "CLUSTER outbox USING outbox_pkey"),
@@ -140,9 +150,11 @@ async fn rows_that_move_during_a_backfill_are_sent_in_order(fixture: Fixture) ->
     expect_equal(&delivered_numbers(&relay), &all)
 }
 
-/// A relay that reads tables holds a lease, which keeps other instances on standby until `held_until`.
+/// A relay that reads tables holds a lease, which keeps other instances on standby until
+/// `held_until`.
 async fn a_long_read_keeps_the_lease(fixture: Fixture) -> ScenarioResult {
-    // As the backfill's condition, this function blocks the relay's query until the test advances the sequence `ready`.
+    // As the backfill's condition, this function blocks the relay's query until the test advances
+    // the sequence `ready`.
     let create_function = "CREATE FUNCTION is_ready() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
         WHILE current_setting('application_name') = 'pgoutbox:orders' AND NOT (SELECT is_called FROM public.ready) LOOP
             PERFORM pg_sleep(0.1);
@@ -155,7 +167,8 @@ async fn a_long_read_keeps_the_lease(fixture: Fixture) -> ScenarioResult {
     request_backfill(&fixture, 3, "(SELECT public.is_ready())").await;
 
     let relay = Relay::start(&fixture.settings);
-    // A lease lasts 15 s, so one that ends over 18 s after the query's start was renewed during the query.
+    // A lease lasts 15 s, so one that ends over 18 s after the query's start was renewed during the
+    // query.
     fixture
         .wait_for_sql(
             "SELECT bool_or(held_until > query_start + interval '18 s') FROM pgoutbox.relay, pg_stat_activity
@@ -176,8 +189,9 @@ async fn a_larger_round_causes_no_more_scans(mut fixture: Fixture) -> ScenarioRe
     compare_scans_of_two_gaps(fixture).await
 }
 
-/// Initializes polling, and drops the index on `xid` that `init` creates for it. This case occurs in practice: a relay that reads the WAL
-/// does not need that index, but polls its tables while it waits for a new slot to be created.
+/// Initializes polling, and drops the index on `xid` that `init` creates for it. This case occurs
+/// in practice: a relay that reads the WAL does not need that index, but polls its tables while it
+/// waits for a new slot to be created.
 async fn poll_without_index(fixture: &mut Fixture) {
     fixture.set_source_option("mode", "table");
     fixture.admin_command(&["init"]);
@@ -186,7 +200,8 @@ async fn poll_without_index(fixture: &mut Fixture) {
 
 /// Checks that delivering 1,000 waiting rows takes about as many table scans as delivering 100.
 async fn compare_scans_of_two_gaps(mut fixture: Fixture) -> ScenarioResult {
-    // A few extra scans are tolerated, because it depends on timing how often the relay polls or checks the table before it stops.
+    // A few extra scans are tolerated, because it depends on timing how often the relay polls or
+    // checks the table before it stops.
     const TOLERATED_SCANS: u32 = 5;
 
     fixture.set_source_option("window", json!({"events": 20}));
@@ -201,7 +216,8 @@ async fn compare_scans_of_two_gaps(mut fixture: Fixture) -> ScenarioResult {
     Ok(())
 }
 
-/// Counts the scans of a relay that delivers `events`, which are written while the table is unpublished.
+/// Counts the scans of a relay that delivers `events`, which are written while the table is
+/// unpublished.
 async fn scans_for_gap(fixture: &Fixture, events: RangeInclusive<u32>) -> Result<u32, String> {
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
     insert_shuffled(fixture, &events).await;
@@ -223,8 +239,9 @@ async fn rows_that_change_during_a_round_are_not_skipped(mut fixture: Fixture) -
     insert_shuffled(&fixture, &(1..=100)).await;
     let relay = Relay::start(&fixture.throttled_settings());
 
-    // A page has five rows, so the round is past its first page at event 6. Move all rows physically then. Later, update, delete
-    // and reorder three arbitrary rows that the round has not reached yet.
+    // A page has five rows, so the round is past its first page at event 6. Move all rows
+    // physically then. Later, update, delete and reorder three arbitrary rows that the round
+    // has not reached yet.
     wait_for_event(&relay, 6).await;
     fixture.run_sql("CLUSTER outbox USING outbox_pkey").await;
     wait_for_event(&relay, 30).await;

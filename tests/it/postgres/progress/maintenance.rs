@@ -1,17 +1,22 @@
-//! Tests that routine maintenance needs no operator and causes no redelivery, but that a restore is still detected.
+//! Tests that routine maintenance needs no operator and causes no redelivery, but that a restore is
+//! still detected.
 //!
-//! If a row's `xid` is NULL or from another server, the relay judges by its `xmin` whether it is processed. An update or a table rewrite
-//! changes `xmin`, and would make such a row look new. The stored *baseline* prevents that: it records the last order value and creation
-//! time of the processed rows, and the rows up to there stay processed.
+//! If a row's `xid` is NULL or from another server, the relay judges by its `xmin` whether it is
+//! processed. An update or a table rewrite changes `xmin`, and would make such a row look new. The
+//! stored *baseline* prevents that: it records the last order value and creation time of the
+//! processed rows, and the rows up to there stay processed.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication.
 //!
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its rows count as
-//! processed. `advance_xid_sql(n)` uses up transaction IDs until the server reaches `n`. `Refusal::from_run` runs a relay that
-//! must refuse to start. In a condition on the stored state, `registry` is the JSON that has one entry per table.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those
+//! events in that order, ignoring duplicates. `clean_until_empty` repeats `pgoutbox clean` until
+//! the table is empty, which proves that all its rows count as processed. `advance_xid_sql(n)` uses
+//! up transaction IDs until the server reaches `n`. `Refusal::from_run` runs a relay that
+//! must refuse to start. In a condition on the stored state, `registry` is the JSON that has one
+//! entry per table.
 
 use std::process::Command;
 
@@ -44,8 +49,8 @@ const REWRITE_OUTBOX: &str = "ALTER TABLE outbox ALTER type TYPE varchar(20) USI
 
 async fn a_repack_changes_nothing(server: Server) {
     let fixture = Fixture::new(server).await;
-    // Only inserts are published. pg_repack's working table has no replica identity, so if updates were published, it
-    // could not apply the relay's concurrent updates of `pgoutbox.relay`.
+    // Only inserts are published. pg_repack's working table has no replica identity, so if updates
+    // were published, it could not apply the relay's concurrent updates of `pgoutbox.relay`.
     fixture.run_sql(&format!("{PUBLISH_ALL_TABLES} WITH (publish = 'insert')")).await;
     fixture.admin_command(&["init"]);
     let mut relay = fixture.start_relay().await;
@@ -59,13 +64,15 @@ async fn a_repack_changes_nothing(server: Server) {
     relay.terminate().await;
     assert_eq!(delivered_numbers(&relay), [1, 2]);
 
-    // A repack while the relay is stopped leaves the slot with the rows of a working table that no longer exists.
+    // A repack while the relay is stopped leaves the slot with the rows of a working table that no
+    // longer exists.
     repack(&fixture, server).await;
     fixture.insert_event(3).await;
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await.unwrap();
 }
 
-/// Repacks the outbox and the relay's state table online: with REPACK from PostgreSQL 19 on, and otherwise with pg_repack.
+/// Repacks the outbox and the relay's state table online: with REPACK from PostgreSQL 19 on, and
+/// otherwise with pg_repack.
 async fn repack(fixture: &Fixture, server: Server) {
     for table in ["public.outbox", "pgoutbox.relay"] {
         if server.major() >= 19 {
@@ -95,12 +102,14 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
         postgres_client("pg_dump").args(["-an", "pgoutbox", "-d", &url, "-f"]).arg(dump.path()),
     );
 
-    // Both a rewrite and a restore give the state's rows a new `xmin`, and the relay accepts that only for a rewrite. Rewrite the
-    // table first, to check that the relay does not attribute the later restore to this rewrite.
+    // Both a rewrite and a restore give the state's rows a new `xmin`, and the relay accepts that
+    // only for a rewrite. Rewrite the table first, to check that the relay does not attribute
+    // the later restore to this rewrite.
     fixture
         .run_sql("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0")
         .await;
-    // psql truncates and restores in one transaction (`-1`), which resembles how an online repack copies rows.
+    // psql truncates and restores in one transaction (`-1`), which resembles how an online repack
+    // copies rows.
     let truncate = ["-Xq1vON_ERROR_STOP=1", "-d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
     run_to_end(postgres_client("psql").args(truncate).arg(dump.path()));
     let exit_code = 1;
@@ -109,7 +118,8 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
         .assert_error(exit_code, &["a copy of the database"]);
 }
 
-/// The publication covers all tables, so the slot also streams the copy of event 1 in `scratch`. The relay must not deliver that copy.
+/// The publication covers all tables, so the slot also streams the copy of event 1 in `scratch`.
+/// The relay must not deliver that copy.
 async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_ALL_TABLES).await;
     fixture.admin_command(&["init"]);
@@ -121,7 +131,8 @@ async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {
     expect_equal(&delivered_numbers(&relay), &[1, 2])
 }
 
-/// The slot has event 1 under the name of a table that no longer exists and is not configured. The relay must not silently skip it.
+/// The slot has event 1 under the name of a table that no longer exists and is not configured. The
+/// relay must not silently skip it.
 async fn a_dropped_child_table_halts_with_a_fix_that_works(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_ALL_TABLES).await;
     fixture.admin_command(&["init"]);
@@ -149,7 +160,8 @@ async fn a_dropped_child_table_halts_with_a_fix_that_works(mut fixture: Fixture)
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// Inserts events 1 and 2, sets their `xid` to the given SQL expression, and initializes polling so that it skips them.
+/// Inserts events 1 and 2, sets their `xid` to the given SQL expression, and initializes polling so
+/// that it skips them.
 async fn init_skipping_two_rows(fixture: &mut Fixture, xid_expression: &str) {
     fixture.insert_event(1).await;
     fixture.insert_event(2).await;
@@ -158,8 +170,8 @@ async fn init_skipping_two_rows(fixture: &mut Fixture, xid_expression: &str) {
     fixture.admin_command(&["init", "--existing", "skip"]);
 }
 
-/// Inserts event `n` with a NULL `xid`. Only a backfill finds such a row, and that backfill would first send the skipped
-/// rows if they wrongly counted as unprocessed.
+/// Inserts event `n` with a NULL `xid`. Only a backfill finds such a row, and that backfill would
+/// first send the skipped rows if they wrongly counted as unprocessed.
 async fn insert_without_xid(fixture: &Fixture, n: u32) {
     fixture
         .run_sql(&format!(
@@ -177,7 +189,8 @@ async fn skipped_rows_stay_skipped_when_they_change(mut fixture: Fixture) -> Sce
     let mut relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[3]).await?;
 
-    // A backfilled row also stays processed after a rewrite, once the table's stored baseline has advanced to it.
+    // A backfilled row also stays processed after a rewrite, once the table's stored baseline has
+    // advanced to it.
     fixture
         .wait_for_stored_state(
             "jsonb_path_exists(registry, '$.tables.*.progress.baseline ? (@.last == 3)')",
@@ -195,7 +208,8 @@ async fn skipped_rows_stay_skipped_when_they_change(mut fixture: Fixture) -> Sce
 async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(
     mut fixture: Fixture,
 ) -> ScenarioResult {
-    // The new server has not reached transaction ID 2000 yet, so the rows look as if they were restored from a dump.
+    // The new server has not reached transaction ID 2000 yet, so the rows look as if they were
+    // restored from a dump.
     init_skipping_two_rows(&mut fixture, "'2000'").await;
     fixture.run_sql(REWRITE_OUTBOX).await;
     fixture.run_sql(&advance_xid_sql(2001)).await;
@@ -203,9 +217,10 @@ async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await
 }
 
-/// The skipped events 1 and 2 have the `xid` values 2000 and 2100, as if restored from another server, and are then updated.
-/// Event 3 resembles them: its `xid` lies between theirs, it reuses the order value 1, and it has the same creation time.
-/// It must still be sent, because this server has assigned its `xid`. Event 4 is an ordinary new row that ends the test.
+/// The skipped events 1 and 2 have the `xid` values 2000 and 2100, as if restored from another
+/// server, and are then updated. Event 3 resembles them: its `xid` lies between theirs, it reuses
+/// the order value 1, and it has the same creation time. It must still be sent, because this server
+/// has assigned its `xid`. Event 4 is an ordinary new row that ends the test.
 async fn an_update_of_restored_rows_is_distinguished_from_an_insert(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -222,7 +237,8 @@ async fn an_update_of_restored_rows_is_distinguished_from_an_insert(
     expect_first_deliveries(&fixture.start_relay().await, &[3, 4]).await
 }
 
-/// Event 3 reuses the order value of a skipped row, so only its later creation time shows that the baseline does not cover it.
+/// Event 3 reuses the order value of a skipped row, so only its later creation time shows that the
+/// baseline does not cover it.
 async fn a_restarted_sequence_hides_no_row_without_an_xid(mut fixture: Fixture) -> ScenarioResult {
     init_skipping_two_rows(&mut fixture, "NULL").await;
     fixture.run_sql("TRUNCATE outbox RESTART IDENTITY").await;
@@ -251,7 +267,8 @@ async fn a_locked_tenant_delays_neither_the_start_of_shards_nor_other_tenants(se
         fixture.run_sql(&insert_event_sql("tenant_2.outbox", n)).await;
         let is_sent = || relays.iter().any(|relay| delivered_numbers(relay).contains(&n));
         wait_until("the other tenant's event", async || is_sent().then_some(())).await;
-        // A schema change makes the relay check the catalog before the next event. That check must not wait for the lock either.
+        // A schema change makes the relay check the catalog before the next event. That check must
+        // not wait for the lock either.
         fixture.run_sql(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
     }
 }

@@ -1,12 +1,15 @@
-//! Tests what a running relay reports when its stored state becomes inaccessible or is dropped, and that it recovers.
+//! Tests what a running relay reports when its stored state becomes inaccessible or is dropped, and
+//! that it recovers.
 //!
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication.
 //!
-//! `scenarios!` runs each test with a new `Fixture`: a private server with an empty outbox, on which `init` has not run.
-//! Events are identified by the number that `insert_event` gives them.
+//! `scenarios!` runs each test with a new `Fixture`: a private server with an empty outbox, on
+//! which `init` has not run. Events are identified by the number that `insert_event` gives them.
 //!
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. `UNPUBLISH_OUTBOX` removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those
+//! events in that order, ignoring duplicates. `UNPUBLISH_OUTBOX` removes the outbox from the
+//! publication, and `PUBLISH_OUTBOX` adds it again.
 
 use serde_json::Value;
 
@@ -34,12 +37,14 @@ async fn unreadable_state_is_critical_only_if_delivery_stops(fixture: Fixture) -
         .await;
     expect_equal(&status["state"], "streaming")?;
     fixture.insert_event(2).await;
-    // The relay cannot store its position, so it confirms a tagged position, which is one byte before the end of the WAL.
+    // The relay cannot store its position, so it confirms a tagged position, which is one byte
+    // before the end of the WAL.
     let confirmable = fixture.sql.lsn("SELECT pg_current_wal_flush_lsn() - 1").await;
     fixture.database.wait_confirmed(confirmable).await;
 
-    // After a schema change, the relay holds the table's next row until it has checked that the publication still covers the
-    // table. That check needs the stored state, so delivery now stops.
+    // After a schema change, the relay holds the table's next row until it has checked that the
+    // publication still covers the table. That check needs the stored state, so delivery now
+    // stops.
     fixture.run_sql("ALTER TABLE outbox ADD remark text").await;
     fixture.insert_event(3).await;
     let status = relay
@@ -72,7 +77,8 @@ async fn halts_are_reported_after_the_state_is_dropped(fixture: Fixture) -> Scen
     expect_first_deliveries(&relay, &[1]).await
 }
 
-/// Returns whether the highest-ranked problem in `status` is `state_unavailable`, with this severity.
+/// Returns whether the highest-ranked problem in `status` is `state_unavailable`, with this
+/// severity.
 fn top_problem_is_unavailable_state(status: &Value, severity: &str) -> bool {
     let worst = &status["problems"][0];
     worst["kind"] == "state_unavailable" && worst["severity"] == severity

@@ -1,20 +1,25 @@
-//! Tests rows that an application's earlier poller has left with an *other status*: a value that is neither the `unsent`
-//! nor the `sent` value of the `mark` setting, which configures the status column.
+//! Tests rows that an application's earlier poller has left with an *other status*: a value that is
+//! neither the `unsent` nor the `sent` value of the `mark` setting, which configures the status
+//! column.
 //!
-//! Such rows may be undelivered, so the relay *records* them in its state, and retention keeps them. It lists their IDs, but if there are
-//! 1,000 or more, it stores only their highest value of the order column.
+//! Such rows may be undelivered, so the relay *records* them in its state, and retention keeps
+//! them. It lists their IDs, but if there are 1,000 or more, it stores only their highest value of
+//! the order column.
 //!
-//! In these tests, `unsent` is `PENDING` and `sent` is `SENT`. A row is *reset* when it is updated to `PENDING`. The stream does not
-//! deliver updates, so a streaming relay never sends a reset row, and must neither mark nor delete it.
+//! In these tests, `unsent` is `PENDING` and `sent` is `SENT`. A row is *reset* when it is updated
+//! to `PENDING`. The stream does not deliver updates, so a streaming relay never sends a reset row,
+//! and must neither mark nor delete it.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! Each test starts before `init` has run. `expect_first_deliveries` checks the delivered events, ignoring duplicates.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication. Each test starts before `init` has run. `expect_first_deliveries` checks the
+//! delivered events, ignoring duplicates.
 //!
-//! `rows_left_after_clean` runs `pgoutbox clean`, for which all rows are old enough, and returns the numbers of the remaining
-//! events. `try_admin_command` returns whether a `pgoutbox` command succeeded, and its output. `code_spans` returns the parts of
-//! a text that are between backticks. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `rows_left_after_clean` runs `pgoutbox clean`, for which all rows are old enough, and returns
+//! the numbers of the remaining events. `try_admin_command` returns whether a `pgoutbox` command
+//! succeeded, and its output. `code_spans` returns the parts of a text that are between backticks.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll.
 
 use serde_json::json;
 
@@ -35,7 +40,8 @@ scenarios!(
     a_relay_without_mark_keeps_the_rows_of_another,
 );
 
-/// Adds and configures a status column, and inserts four events: 1 is sent, 2 and 3 have another status, and 4 is pending.
+/// Adds and configures a status column, and inserts four events: 1 is sent, 2 and 3 have another
+/// status, and 4 is pending.
 async fn insert_rows_with_each_status(fixture: &mut Fixture) {
     fixture.run_sql("ALTER TABLE outbox ADD status text DEFAULT 'PENDING'").await;
     for (n, status) in [(1, "'SENT'"), (2, "'RETRY'"), (3, "NULL"), (4, "'PENDING'")] {
@@ -48,8 +54,8 @@ async fn insert_rows_with_each_status(fixture: &mut Fixture) {
     fixture.set_source_option("tables", json!([{"table": "public.outbox", "mark": mark}]));
 }
 
-/// Runs `pgoutbox clean` until it has deleted event `n`, and returns the numbers of the remaining events.
-/// `description` names the wait if it times out.
+/// Runs `pgoutbox clean` until it has deleted event `n`, and returns the numbers of the remaining
+/// events. `description` names the wait if it times out.
 async fn clean_until_deleted(fixture: &Fixture, n: u32, description: &str) -> Vec<u32> {
     wait_until(description, async || {
         let remaining = fixture.rows_left_after_clean("outbox").await;
@@ -80,7 +86,8 @@ async fn rows_with_another_status_are_reported_and_kept(mut fixture: Fixture) ->
     Ok(())
 }
 
-/// The table has neither an order column nor a transaction ID column. Event 3 is deleted, so only event 2 has another status.
+/// The table has neither an order column nor a transaction ID column. Event 3 is deleted, so only
+/// event 2 has another status.
 async fn a_row_that_is_reset_after_the_backfill_is_kept(mut fixture: Fixture) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
     fixture
@@ -108,8 +115,9 @@ async fn pending_rows_are_kept_until_rows_with_another_status_are_recorded(
     mut fixture: Fixture,
 ) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
-    // `init` runs without `mark`, so nothing is recorded until the relay starts. Until then, retention cannot tell the skipped, pending
-    // event 4 from a reset row, and must keep it too.
+    // `init` runs without `mark`, so nothing is recorded until the relay starts. Until then,
+    // retention cannot tell the skipped, pending event 4 from a reset row, and must keep it
+    // too.
     let with_mark = fixture.settings.clone();
     fixture.set_source_option("tables", json!(["public.outbox"]));
     fixture.admin_command(&["init", "--existing", "skip"]);
@@ -147,15 +155,17 @@ async fn a_reset_row_is_polled_after_the_order_column_is_dropped(
 
     fixture.set_source_option("mode", "table");
     drop(relay);
-    // The state records the failed rows by their highest `seq`, and the poller must cope with that record after `seq` is dropped. Drop the
-    // slot too. Otherwise the relay would first stream what is left in it, and would replace the record before the poller sees it.
+    // The state records the failed rows by their highest `seq`, and the poller must cope with that
+    // record after `seq` is dropped. Drop the slot too. Otherwise the relay would first stream
+    // what is left in it, and would replace the record before the poller sees it.
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND active)").await;
     fixture.run_sql("SELECT pg_drop_replication_slot('$name'); ALTER TABLE outbox DROP seq").await;
     fixture.admin_command(&["init"]);
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-/// A second relay, which has no `mark` setting, must not delete the rows that the first relay has recorded.
+/// A second relay, which has no `mark` setting, must not delete the rows that the first relay has
+/// recorded.
 async fn a_relay_without_mark_keeps_the_rows_of_another(mut fixture: Fixture) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
     fixture.admin_command(&["init", "--existing", "skip"]);
@@ -166,9 +176,10 @@ async fn a_relay_without_mark_keeps_the_rows_of_another(mut fixture: Fixture) ->
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[2, 3])
 }
 
-/// Inserts the four usual events and 1,200 failed rows, which are too many to record by ID, and runs `init`.
-/// With event 3, that makes 1,201 rows besides event 2 that have another status. The failed rows also get the payload 3, because
-/// `rows_left_after_clean` parses each payload as a number.
+/// Inserts the four usual events and 1,200 failed rows, which are too many to record by ID, and
+/// runs `init`. With event 3, that makes 1,201 rows besides event 2 that have another status. The
+/// failed rows also get the payload 3, because `rows_left_after_clean` parses each payload as a
+/// number.
 async fn init_with_many_failed_rows(fixture: &mut Fixture) {
     insert_rows_with_each_status(fixture).await;
     fixture.insert_filler_rows(1200).await;
@@ -212,7 +223,8 @@ struct ResetCase {
     migration: Option<&'static str>,
 }
 
-/// Resets event 2 while the relay streams, and checks that its row is kept and reported until an operator applies the fix.
+/// Resets event 2 while the relay streams, and checks that its row is kept and reported until an
+/// operator applies the fix.
 async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> ScenarioResult {
     let relay = fixture.start_relay().await;
     fixture
@@ -224,8 +236,9 @@ async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> Scenario
     fixture.run_sql("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
     if let Some(migration) = case.migration {
         fixture.run_sql(migration).await;
-        // Wait until the relay no longer records the rows by their highest order value (`max_order`). Despite its name, the column `resend`
-        // holds the stored state of each table.
+        // Wait until the relay no longer records the rows by their highest order value
+        // (`max_order`). Despite its name, the column `resend` holds the stored state of
+        // each table.
         fixture
             .wait_for_sql(
                 "NOT EXISTS (SELECT FROM pgoutbox.relay WHERE resend::text ~ 'max_order')",
@@ -233,7 +246,8 @@ async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> Scenario
             .await;
     }
 
-    // Once the later event 6 is marked and deleted, both marking and retention have passed the reset row.
+    // Once the later event 6 is marked and deleted, both marking and retention have passed the
+    // reset row.
     fixture.insert_event(6).await;
     expect_first_deliveries(&relay, &[4, 5, 6]).await?;
     fixture

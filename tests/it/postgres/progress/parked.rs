@@ -1,14 +1,17 @@
-//! Tests that parked events keep their order, and skipped events stay skipped, across restores, backfills and renames.
+//! Tests that parked events keep their order, and skipped events stay skipped, across restores,
+//! backfills and renames.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication. In the stored state, `registry` has one entry per table, which has a `pin` until
+//! the table's gap is backfilled.
 //!
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. *Filler* rows are events without a number, which the checks of deliveries ignore. `UNPUBLISH_OUTBOX` removes the
-//! outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The setting `mode` is `wal` to stream from a slot, or `table`
-//! to poll. `recover --from` requests a backfill of the rows that a snapshot does not see.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those
+//! events in that order, ignoring duplicates. *Filler* rows are events without a number, which the
+//! checks of deliveries ignore. `UNPUBLISH_OUTBOX` removes the outbox from the publication, and
+//! `PUBLISH_OUTBOX` adds it again. The setting `mode` is `wal` to stream from a slot, or `table` to
+//! poll. `recover --from` requests a backfill of the rows that a snapshot does not see.
 
 use serde_json::json;
 
@@ -20,7 +23,8 @@ use crate::support::{Relay, list_parked, run_parked_ok, wait_until};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 // - `keep_foreign_positions` leaves parked events at the old server's LSNs after a restore.
-// - `ignore_copies` backfills rows without checking whether their events are already parked or skipped.
+// - `ignore_copies` backfills rows without checking whether their events are already parked or
+//   skipped.
 scenarios!(
     parked_events_keep_their_order_after_a_restore unless "keep_foreign_positions",
     a_backfill_omits_skipped_events unless "ignore_copies",
@@ -33,11 +37,13 @@ scenarios!(
     parked_events_follow_a_renamed_table_and_domain_column,
 );
 
-/// A snapshot at the first normal transaction ID. It sees no row, so `recover --from` backfills the whole table.
+/// A snapshot at the first normal transaction ID. It sees no row, so `recover --from` backfills the
+/// whole table.
 const EARLIEST_SNAPSHOT: &str = "3:3:";
 
 impl Fixture {
-    /// Starts a relay that parks every event, because none has a route. Waits until it streams and no table is pinned.
+    /// Starts a relay that parks every event, because none has a route. Waits until it streams and
+    /// no table is pinned.
     async fn start_unrouted(&self) -> Relay {
         let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "out"}]);
         let mut relay = Relay::streaming(&self.settings.clone().with("routes", routes)).await;
@@ -46,7 +52,8 @@ impl Fixture {
         relay
     }
 
-    /// Inserts event `n`, and waits until `n` events are parked in total and the insert is confirmed.
+    /// Inserts event `n`, and waits until `n` events are parked in total and the insert is
+    /// confirmed.
     async fn park(&self, n: u32) {
         self.insert_event(n).await;
         // The relay may confirm one byte short of a position.
@@ -63,14 +70,16 @@ impl Fixture {
 }
 
 async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) -> ScenarioResult {
-    // Advance the WAL, so that event 1 is parked at a higher LSN than event 2 will have on the new server.
+    // Advance the WAL, so that event 1 is parked at a higher LSN than event 2 will have on the new
+    // server.
     for _ in 0..3 {
         fixture.run_sql("SELECT pg_current_xact_id(), pg_switch_wal()").await;
     }
     fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    // Let `pgoutbox clean` delete the row, so that after the restore, event 1 exists only as a parked event.
+    // Let `pgoutbox clean` delete the row, so that after the restore, event 1 exists only as a
+    // parked event.
     fixture.clean_until_empty("outbox").await;
     relay.terminate().await;
 
@@ -78,8 +87,8 @@ async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) ->
     fixture.admin_command(&["recover"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(2).await;
-    // Parked events are delivered in the order of `commit_lsn` and `ordinal`. `column_values` has the outbox row, whose fifth column is
-    // the payload.
+    // Parked events are delivered in the order of `commit_lsn` and `ordinal`. `column_values` has
+    // the outbox row, whose fifth column is the payload.
     let first_parked_payload = fixture
         .sql
         .value("SELECT column_values[5] FROM pgoutbox.parked ORDER BY commit_lsn, ordinal")
@@ -134,8 +143,9 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) ->
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3, 4]).await
 }
 
-/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. At its start, the relay compares the
-/// parked events with the rows to backfill. The order must also hold if that query first fails with a lock timeout (55P03).
+/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. At its
+/// start, the relay compares the parked events with the rows to backfill. The order must also hold
+/// if that query first fails with a lock timeout (55P03).
 async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(9).await;
     fixture.admin_command(&["init"]);
@@ -175,9 +185,10 @@ async fn parked_events_follow_a_renamed_table_and_domain_column(
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// While the survey measures a backfill's range, the table normally keeps streaming. An event can therefore be parked although
-/// its row lies beyond that range. The backfill will not read that row, so the relay must keep the parked event.
-/// The race is hard to provoke, so this test writes its outcome directly into the stored state.
+/// While the survey measures a backfill's range, the table normally keeps streaming. An event can
+/// therefore be parked although its row lies beyond that range. The backfill will not read that
+/// row, so the relay must keep the parked event. The race is hard to provoke, so this test writes
+/// its outcome directly into the stored state.
 async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioResult {
     fixture.insert_filler_rows(1).await;
     fixture.admin_command(&["init"]);
@@ -186,13 +197,15 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     relay.terminate().await;
     fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
 
-    // A *target* is the stored result of a survey. Its `range` of order values covers only the filler row. The other fields are
-    // neutral: a progress that covers no row, no rows without an order value, and the lowest transaction ID as the bound on writers.
+    // A *target* is the stored result of a survey. Its `range` of order values covers only the
+    // filler row. The other fields are neutral: a progress that covers no row, no rows without
+    // an order value, and the lowest transaction ID as the bound on writers.
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
-    // The stored state is the row whose `slot` ends in `/state`. Despite its name, that row's column `resend` holds the registry. The relay
-    // trusts the row only if its `epoch` is the ID of the transaction that wrote the row.
+    // The stored state is the row whose `slot` ends in `/state`. Despite its name, that row's
+    // column `resend` holds the registry. The relay trusts the row only if its `epoch` is the
+    // ID of the transaction that wrote the row.
     fixture.run_sql(&format!(
         "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,
              resend = jsonb_set(resend, ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'target'], '{target}')
@@ -203,8 +216,9 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// Event 1 and a later event of its key are parked but not confirmed. The later event's row is deleted, so a backfill
-/// cannot read it again. Event 2 then falls into a gap, and must not be delivered before event 1.
+/// Event 1 and a later event of its key are parked but not confirmed. The later event's row is
+/// deleted, so a backfill cannot read it again. Event 2 then falls into a gap, and must not be
+/// delivered before event 1.
 async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -217,7 +231,8 @@ async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     fixture.run_sql("ALTER PUBLICATION $name DROP TABLE other").await;
     relay.wait_state("halted").await;
     fixture.insert_event(1).await;
-    // Give the later event the payload `{}` instead of a number, so that the final check ignores it.
+    // Give the later event the payload `{}` instead of a number, so that the final check ignores
+    // it.
     let insert_unnumbered = insert_event_sql("outbox", 0).replace("'0'", "'{}'");
     fixture.run_sql(&[&insert_unnumbered, "DELETE FROM outbox WHERE seq = 2"].join(";")).await;
     wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
@@ -238,7 +253,8 @@ async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// A *tenant* is a table that is configured by a pattern. Its rename must not separate the older events of a key from the newer ones.
+/// A *tenant* is a table that is configured by a pattern. Its rename must not separate the older
+/// events of a key from the newer ones.
 async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);
@@ -252,7 +268,8 @@ async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Fixture) 
     wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
         .await;
 
-    // `unit_hash` is the hash of a parked event's ordering key. Both events must share it, although their table names differ.
+    // `unit_hash` is the hash of a parked event's ordering key. Both events must share it, although
+    // their table names differ.
     expect_equal(
         &fixture.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(),
         &1,

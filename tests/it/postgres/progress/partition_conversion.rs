@@ -1,17 +1,19 @@
-//! Tests that progress survives the conversion of an outbox to a partitioned table, in which the old table becomes the
-//! first partition of a new table with the same name.
+//! Tests that progress survives the conversion of an outbox to a partitioned table, in which the
+//! old table becomes the first partition of a new table with the same name.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
 //! The source mode `table` means polling.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
-//! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication. Conditions on the stored state read two JSON values: `checkpoint` holds the
+//! progress and the read cursors, and `registry` holds one entry per table, which has a `pin` until
+//! the table's gap is backfilled.
 //!
-//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
-//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
-//! `delivered_numbers` includes the duplicates. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which
-//! proves that all its rows count as processed. `throttled_settings` limits the relay to 20 events per second.
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not
+//! run. `expect_first_deliveries` waits for the last of the given events, and requires exactly
+//! those events in that order, ignoring duplicates. `delivered_numbers` includes the duplicates.
+//! `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its
+//! rows count as processed. `throttled_settings` limits the relay to 20 events per second.
 
 use super::fixture::{
     Fixture, ScenarioResult, delivered_numbers, expect_equal, expect_first_deliveries,
@@ -29,7 +31,8 @@ scenarios!(
     a_table_that_is_attached_later_has_its_unprocessed_rows_sent,
 );
 
-/// Renames the outbox to `old`, and creates a partitioned outbox whose new rows have a `seq` above 100.
+/// Renames the outbox to `old`, and creates a partitioned outbox whose new rows have a `seq`
+/// above 100.
 const REPLACE_WITH_PARTITIONED_TABLE: &str = "\
 ALTER TABLE outbox RENAME TO old;
 CREATE TABLE outbox (LIKE old INCLUDING DEFAULTS) PARTITION BY RANGE (seq);
@@ -70,8 +73,9 @@ async fn leave_a_backlog(fixture: &mut Fixture) {
 }
 
 async fn unprocessed_rows_of_every_partition_are_sent(mut fixture: Fixture) -> ScenarioResult {
-    // Event 3 commits before the relay stores its progress, and so will look processed. It must be sent nevertheless, because the relay
-    // has never read its table. Its `seq` of 50 sorts it between events 2 and 4.
+    // Event 3 commits before the relay stores its progress, and so will look processed. It must be
+    // sent nevertheless, because the relay has never read its table. Its `seq` of 50 sorts it
+    // between events 2 and 4.
     fixture.run_sql("CREATE TABLE other (LIKE outbox INCLUDING DEFAULTS); ALTER TABLE other ALTER seq SET DEFAULT 50").await;
     fixture.run_sql(&insert_event_sql("other", 3)).await;
     leave_a_backlog(&mut fixture).await;
@@ -98,7 +102,8 @@ async fn a_table_that_is_attached_later_has_its_unprocessed_rows_sent(
     fixture.insert_event(3).await;
     expect_first_deliveries(&relay, &[2, 3]).await?;
 
-    // The relay has drained the old table and no longer reads it, so only the attachment can deliver this row.
+    // The relay has drained the old table and no longer reads it, so only the attachment can
+    // deliver this row.
     let late_insert = insert_event_sql("old", 4);
     fixture.run_sql(&format!("{late_insert}; UPDATE old SET seq = 99 WHERE seq >= 100")).await;
     fixture.run_sql(ATTACH_OLD_TABLE).await;
@@ -116,7 +121,8 @@ async fn the_manuals_statements_work_for_an_identity_column(fixture: Fixture) ->
     fixture.insert_event(1).await;
     fixture.wait_processed().await;
 
-    // Run the manual's first SQL block, with this test's name in place of its example roles and publication.
+    // Run the manual's first SQL block, with this test's name in place of its example roles and
+    // publication.
     let page = include_str!("../../../../docs/maintenance.md");
     let (_, from_block) = page.split_once("```sql").unwrap();
     let (block, _) = from_block.split_once("```").unwrap();
@@ -157,9 +163,10 @@ async fn a_backfill_continues_from_its_cursor(mut fixture: Fixture) -> ScenarioR
     expect_equal(&has_restarted_backfill, &false)
 }
 
-/// Whether a row with a NULL `xid` is processed normally depends on its `xmin`, which an update changes. The relay therefore also stores
-/// a *baseline*: the last `seq` and creation time of such processed rows. Rows up to the baseline stay processed after an update.
-/// The baseline must survive the conversion, so the backfill after the lost slot must not send the updated event 1.
+/// Whether a row with a NULL `xid` is processed normally depends on its `xmin`, which an update
+/// changes. The relay therefore also stores a *baseline*: the last `seq` and creation time of such
+/// processed rows. Rows up to the baseline stay processed after an update. The baseline must
+/// survive the conversion, so the backfill after the lost slot must not send the updated event 1.
 async fn skipped_rows_without_an_xid_keep_their_baseline(fixture: Fixture) -> ScenarioResult {
     fixture
         .run_sql(&format!("{}; UPDATE outbox SET xid = NULL", insert_event_sql("outbox", 1)))
@@ -167,7 +174,8 @@ async fn skipped_rows_without_an_xid_keep_their_baseline(fixture: Fixture) -> Sc
     fixture.admin_command(&["init", "--existing", "skip"]);
     fixture.run_sql(&format!("{REPLACE_WITH_PARTITIONED_TABLE}; {ATTACH_OLD_TABLE}")).await;
 
-    // A streaming relay does not compute a new baseline, so the new table has one only if it inherits that of the old table.
+    // A streaming relay does not compute a new baseline, so the new table has one only if it
+    // inherits that of the old table.
     let mut relay = fixture.start_relay().await;
     fixture.insert_event(2).await;
     fixture.wait_processed().await;

@@ -1,4 +1,5 @@
-//! Tests migrations of a polled outbox that still has undelivered rows: a replacement of the table, and successive column changes.
+//! Tests migrations of a polled outbox that still has undelivered rows: a replacement of the table,
+//! and successive column changes.
 
 use std::process::Output;
 
@@ -56,7 +57,8 @@ async fn a_successor_waits_while_the_replaced_table_is_unreadable(
     let mut relay = Relay::start(&fixture.settings);
     let fix = wait_for_gap_fix(&mut relay, "GRANT UPDATE").await;
 
-    // The relay cannot mark a locked row, so the replaced table stays in the backlog beside its successor.
+    // The relay cannot mark a locked row, so the replaced table stays in the backlog beside its
+    // successor.
     let locker = fixture.database.connect().await;
     locker.run("BEGIN; SELECT FROM replaced FOR UPDATE").await;
     run_grants(&fixture, &fix).await;
@@ -92,7 +94,8 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
         .await;
     assert!(relay.terminate().await.success());
 
-    // An earlier release left the old table's rows unsent, and did not record that it had moved on to the successor.
+    // An earlier release left the old table's rows unsent, and did not record that it had moved on
+    // to the successor.
     fixture.run_sql(&insert_event_sql("replaced", 1)).await;
     fixture
         .run_sql(
@@ -111,7 +114,8 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
     expect_equal(&String::from_utf8_lossy(&output.stderr).contains("public.replaced"), &true)
 }
 
-/// The message names only the first column that has lost its values, so the second migration changes nothing but the fix.
+/// The message names only the first column that has lost its values, so the second migration
+/// changes nothing but the fix.
 async fn the_status_shows_the_current_fix_of_a_suspended_table(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -150,7 +154,8 @@ fn run_wait(fixture: &Fixture, timeout: &str) -> Output {
     Relay::command(&fixture.settings, "wait", &["--timeout", timeout])
 }
 
-/// Waits until the fix of the first gap in the relay's status contains `text`, and returns that fix.
+/// Waits until the fix of the first gap in the relay's status contains `text`, and returns that
+/// fix.
 async fn wait_for_gap_fix(relay: &mut Relay, text: &str) -> String {
     let status = relay
         .wait_status(text, |status| status["monitor"]["gaps"][0]["fix"].to_string().contains(text))

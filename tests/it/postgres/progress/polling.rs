@@ -1,13 +1,16 @@
-//! Tests polling (`mode: table`) on servers with restricted functions, and on tables that are locked or altered.
+//! Tests polling (`mode: table`) on servers with restricted functions, and on tables that are
+//! locked or altered.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! `expect_first_deliveries` requires exactly the given events in order, and ignores duplicates. `clean_until_empty` repeats
-//! `pgoutbox clean` until the table is empty, which proves that all its rows were processed.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! `expect_first_deliveries` requires exactly the given events in order, and ignores duplicates.
+//! `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its
+//! rows were processed. In SQL, `$name` stands for the shared name of the test's database, relay
+//! role, slot and publication.
 //!
-//! `poll_by_status_column` replaces `xid` with the status column `processed_at`, and selects polling. `Refusal::from_run` runs a
-//! relay that must refuse to start. `code_spans` returns the parts of a text that are between backticks.
+//! `poll_by_status_column` replaces `xid` with the status column `processed_at`, and selects
+//! polling. `Refusal::from_run` runs a relay that must refuse to start. `code_spans` returns the
+//! parts of a text that are between backticks.
 
 use std::process::Command;
 
@@ -17,8 +20,9 @@ use super::fixture::{
 };
 use crate::support::{Refusal, Relay, code_spans, run_to_end, wait_until};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. `skip_flush` sends polled rows before their
-// commits are flushed to disk, and `share_mark` lets two polling relays use the same status column.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// `skip_flush` sends polled rows before their commits are flushed to disk, and `share_mark` lets
+// two polling relays use the same status column.
 scenarios!(
     a_commit_is_flushed_before_its_event_is_sent unless "skip_flush",
     a_status_column_has_one_owner unless "share_mark",
@@ -34,14 +38,16 @@ scenarios!(
     unprocessed_rows_come_first_after_the_xid_column_is_replaced,
 );
 
-/// An asynchronous commit is visible before it is durable, so the relay must flush the WAL before it sends the event.
-/// The test disables every other cause of a flush, so a relay that merely waited for one would hang.
+/// An asynchronous commit is visible before it is durable, so the relay must flush the WAL before
+/// it sends the event. The test disables every other cause of a flush, so a relay that merely
+/// waited for one would hang.
 async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("mode", "table");
     fixture.set_source_option("receipts", "off");
     fixture.admin_command(&["init"]);
 
-    // Disable the other causes of flushes: the background writer, the relay's updates of its state, and this SQL session.
+    // Disable the other causes of flushes: the background writer, the relay's updates of its state,
+    // and this SQL session.
     fixture.sql.alter_system("bgwriter_lru_maxpages", "0").await;
     fixture.run_sql(
         "CREATE FUNCTION no_flush() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN SET LOCAL synchronous_commit = off; RETURN NULL; END';
@@ -58,7 +64,8 @@ async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> S
     let signal = |name: &str| {
         run_to_end(Command::new("sh").args(["-c", r#"kill -s "$0" "$1""#, name, &wal_writer_pid]))
     };
-    // Suspend the WAL writer too. Retry until it is caught idle, because it must not hold the lock for writing WAL.
+    // Suspend the WAL writer too. Retry until it is caught idle, because it must not hold the lock
+    // for writing WAL.
     wait_until("the WAL writer to be stopped while idle", async || {
         signal("CONT");
         signal("STOP");
@@ -69,7 +76,8 @@ async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> S
             .pop()
     })
     .await;
-    // This transaction never commits. It leaves unflushed WAL, which must not keep the relay from sending other events.
+    // This transaction never commits. It leaves unflushed WAL, which must not keep the relay from
+    // sending other events.
     let _open = fixture.open_transaction(&insert_event_sql("outbox", 9)).await;
 
     // Another write can flush one event's commit by chance, but not all of them.
@@ -94,7 +102,8 @@ async fn a_status_column_has_one_owner(mut fixture: Fixture) -> ScenarioResult {
     let (is_accepted, output) =
         fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
     expect_equal(&is_accepted, &false)?;
-    // The fix suggests a separate status column for the second relay, named after that relay's slot, `second`.
+    // The fix suggests a separate status column for the second relay, named after that relay's
+    // slot, `second`.
     assert!(output.contains("ADD COLUMN \"second_sent_at\""), "{output}");
     Ok(())
 }
@@ -133,8 +142,8 @@ async fn a_locked_row_delays_no_event(mut fixture: Fixture) -> ScenarioResult {
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3])
 }
 
-/// The relay normally marks a key's rows in order, so the later rows wait behind the locked first one. Once more than 1,000 rows
-/// wait, it must mark them anyway, except for the newest.
+/// The relay normally marks a key's rows in order, so the later rows wait behind the locked first
+/// one. Once more than 1,000 rows wait, it must mark them anyway, except for the newest.
 async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.admin_command(&["init"]);
@@ -144,8 +153,8 @@ async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut fixture: Fixture)
         .await;
     let _lock = fixture.open_transaction("SELECT FROM outbox WHERE seq = 1 FOR UPDATE").await;
     let relay = fixture.start_relay().await;
-    // A restart would redeliver the locked, unmarked row 1. The newest row stays unmarked too, so that it would be redelivered last, and
-    // consumers would not end on an old event.
+    // A restart would redeliver the locked, unmarked row 1. The newest row stays unmarked too, so
+    // that it would be redelivered last, and consumers would not end on an old event.
     fixture.wait_for_sql("SELECT array_agg(seq ORDER BY seq) = '{1,1001}' FROM outbox WHERE processed_at IS NULL").await;
     expect_first_deliveries(&relay, &all).await
 }
@@ -172,7 +181,8 @@ async fn a_failing_mark_is_reported_and_repeats_no_event(mut fixture: Fixture) -
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3])
 }
 
-/// Without `seq`, no column orders the rows of one transaction, because their IDs are random UUIDs. They must still arrive as inserted.
+/// Without `seq`, no column orders the rows of one transaction, because their IDs are random UUIDs.
+/// They must still arrive as inserted.
 async fn a_transaction_keeps_its_order_with_random_ids(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.run_sql("ALTER TABLE outbox DROP seq").await;
@@ -184,7 +194,8 @@ async fn a_transaction_keeps_its_order_with_random_ids(mut fixture: Fixture) -> 
     expect_first_deliveries(&fixture.start_relay().await, &all).await
 }
 
-/// `init` stores the publication's row filter, which excludes event 1. Polling must still apply it after the publication is dropped.
+/// `init` stores the publication's row filter, which excludes event 1. Polling must still apply it
+/// after the publication is dropped.
 async fn a_row_filter_outlives_its_publication(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER PUBLICATION $name SET TABLE outbox WHERE (seq <> 1)").await;
     fixture.set_source_option("mode", "table");
@@ -233,7 +244,8 @@ async fn unprocessed_rows_come_first_after_the_fix_restores_the_polling_columns(
     expect_equal(&refusal.fix.contains("sends its delivered rows again"), &true)
 }
 
-/// Event 2 is written just before the column is replaced, so its new `xid` is NULL. It must still be sent before event 3.
+/// Event 2 is written just before the column is replaced, so its new `xid` is NULL. It must still
+/// be sent before event 3.
 async fn unprocessed_rows_come_first_after_the_xid_column_is_replaced(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -251,11 +263,13 @@ async fn unprocessed_rows_come_first_after_the_xid_column_is_replaced(
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
-/// The relay must disconnect although its next poll is an hour away, and must also close its LISTEN connection.
+/// The relay must disconnect although its next poll is an hour away, and must also close its LISTEN
+/// connection.
 async fn polling_does_not_block_a_smart_shutdown(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("mode", "table");
     fixture.set_source_option("poll_interval", "1h");
-    // This timeout also sets how often the relay logs in again, which is how it notices the shutdown.
+    // This timeout also sets how often the relay logs in again, which is how it notices the
+    // shutdown.
     fixture.set_source_option("wal_sender_timeout", "2s");
     fixture.admin_command(&["init", "--notify"]);
     let mut relay = Relay::streaming(&fixture.settings.clone().with_short_waits()).await;

@@ -1,4 +1,5 @@
-//! Tests what `check` and a reload say about a switch to polling, a copy of the database on the same server, and a column hold.
+//! Tests what `check` and a reload say about a switch to polling, a copy of the database on the
+//! same server, and a column hold.
 
 use serde_json::json;
 

@@ -1,13 +1,15 @@
-//! Tests a backfill that a running poller starts because rows have lost their `xid`. That backfill reads the rows of
-//! parked and skipped events again, and must neither revive a skipped event nor end a key on an old event.
+//! Tests a backfill that a running poller starts because rows have lost their `xid`. That backfill
+//! reads the rows of parked and skipped events again, and must neither revive a skipped event nor
+//! end a key on an old event.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! the type `happened` and the key `a`. `scenarios!` runs each function as a test, with a new fixture.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, the type `happened` and the key `a`. `scenarios!` runs each function as a
+//! test, with a new fixture.
 //!
-//! A poll finds new rows by their `xid`, so only a backfill can read a row in which that column is NULL.
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. `delivered_numbers` includes the duplicates. The fixture's only sink is named `out`, and its default route accepts
-//! every event.
+//! A poll finds new rows by their `xid`, so only a backfill can read a row in which that column is
+//! NULL. `expect_first_deliveries` waits for the last of the given events, and requires exactly
+//! those events in that order, ignoring duplicates. `delivered_numbers` includes the duplicates.
+//! The fixture's only sink is named `out`, and its default route accepts every event.
 
 use serde_json::json;
 
@@ -46,7 +48,8 @@ async fn a_skipped_event_stays_skipped_when_the_xid_column_is_replaced(
     let relay = park_second_event(&mut fixture).await;
     run_parked_ok(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
 
-    // Event 3 follows the backfill. It has another key, so that it arrives even if event 2 is parked again.
+    // Event 3 follows the backfill. It has another key, so that it arrives even if event 2 is
+    // parked again.
     let other_key = insert_event_sql("outbox", 3).replace("'a'", "'b'");
     fixture.run_sql(&[REPLACE_XID, &other_key].join(";")).await;
     expect_first_deliveries(&relay, &[1, 3]).await?;
@@ -62,8 +65,9 @@ async fn a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid(
 
     fixture.run_sql("UPDATE outbox SET xid = NULL").await;
     wait_until("the backfill to repeat event 1", async || {
-        // Expect three in total: event 1, the parked event 2, and the repetition of event 1. A faulty relay would park the
-        // repetition instead of delivering it, so count both outcomes.
+        // Expect three in total: event 1, the parked event 2, and the repetition of event 1. A
+        // faulty relay would park the repetition instead of delivering it, so count both
+        // outcomes.
         let delivered_or_parked =
             delivered_numbers(&relay).len() + list_parked(&fixture.settings, &[]).len();
         (delivered_or_parked >= 3).then_some(())

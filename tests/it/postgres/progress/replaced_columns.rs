@@ -1,4 +1,5 @@
-//! Tests when the NULL in a replaced key column makes a row wait, and that harmless migrations make none wait.
+//! Tests when the NULL in a replaced key column makes a row wait, and that harmless migrations make
+//! none wait.
 
 use serde_json::json;
 
@@ -24,7 +25,8 @@ const REPLACE_AND_COPY_KEY: &str =
     "ALTER TABLE outbox ADD new_id text; UPDATE outbox SET new_id = aggregate_id;
     ALTER TABLE outbox DROP aggregate_id; ALTER TABLE outbox RENAME new_id TO aggregate_id";
 
-/// Makes the stored state look like that of an earlier release, which did not record that it had caught up.
+/// Makes the stored state look like that of an earlier release, which did not record that it had
+/// caught up.
 const FORGET_CAUGHT_UP_XID: &str = "UPDATE pgoutbox.relay SET epoch = txid_current(),
         resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'caught_up_xid']
     WHERE slot LIKE '%/state'";
@@ -78,7 +80,8 @@ async fn an_upgrade_holds_lost_keys_that_the_earlier_release_has_not_reached(
     fixture.wait_for_stored_state("registry::text ~ 'replaced_at'").await;
     assert!(relay.terminate().await.success());
 
-    // The earlier release has recorded the migration, but has neither read the row nor completed a round since.
+    // The earlier release has recorded the migration, but has neither read the row nor completed a
+    // round since.
     let rewind = r#"UPDATE pgoutbox.relay SET epoch = txid_current(),
                         polled = jsonb_set(polled::jsonb, '{progress,snapshot}', '"3:3:"')::text,
                         resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'pin']
@@ -98,7 +101,8 @@ async fn a_row_without_an_xid_waits_for_its_lost_key(mut fixture: Fixture) -> Sc
     expect_wait_until_keys_are_filled_in(&fixture, relay, &[1]).await
 }
 
-/// The tenant is published late, so its first event is read from the table, and all other tenants wait for that.
+/// The tenant is published late, so its first event is read from the table, and all other tenants
+/// wait for that.
 async fn a_new_tenant_replays_its_migrations(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);
@@ -142,8 +146,8 @@ async fn an_optional_column_is_added_and_dropped_again(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// Delivers event 1 before `migration` and event 2 after it. Then it restores the database on a server with lower transaction IDs,
-/// runs `recover`, and starts a relay there.
+/// Delivers event 1 before `migration` and event 2 after it. Then it restores the database on a
+/// server with lower transaction IDs, runs `recover`, and starts a relay there.
 async fn recover_on_new_server_after(
     fixture: &mut Fixture,
     migration: &str,
@@ -163,7 +167,8 @@ async fn recover_on_new_server_after(
     Ok(Relay::start(&fixture.settings))
 }
 
-/// Checks that the relay delivers nothing and prints a fix, and that it delivers the events `numbers` once their keys are filled in.
+/// Checks that the relay delivers nothing and prints a fix, and that it delivers the events
+/// `numbers` once their keys are filled in.
 async fn expect_wait_until_keys_are_filled_in(
     fixture: &Fixture,
     mut relay: Relay,

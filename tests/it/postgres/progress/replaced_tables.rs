@@ -1,4 +1,5 @@
-//! Tests that a replaced table's backlog precedes the rows of the table that has taken its name, in WAL mode and if both are configured.
+//! Tests that a replaced table's backlog precedes the rows of the table that has taken its name, in
+//! WAL mode and if both are configured.
 
 use serde_json::json;
 
@@ -38,7 +39,8 @@ async fn the_backlog_in_the_slot_comes_first(mut fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
-/// The running relay holds event 1 until its next session, because the table was renamed. The slot has no row of the new table.
+/// The running relay holds event 1 until its next session, because the table was renamed. The slot
+/// has no row of the new table.
 async fn a_streamed_table_that_stays_configured_comes_first(
     mut fixture: Fixture,
 ) -> ScenarioResult {

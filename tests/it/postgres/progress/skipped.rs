@@ -1,15 +1,18 @@
-//! Tests that every command that skips existing rows reports their number, and prints a command that sends them.
+//! Tests that every command that skips existing rows reports their number, and prints a command
+//! that sends them.
 //!
 //! A relay *adopts* a slot that already exists but has no stored state.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! Each scenario gets a fixture on which `init` has not run. `expect_first_deliveries` ignores duplicates.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication. Each scenario gets a fixture on which `init` has not run. `expect_first_deliveries`
+//! ignores duplicates.
 //!
-//! `try_admin_command` returns whether a `pgoutbox` command succeeded, and its output. `UNPUBLISH_OUTBOX` removes the outbox from
-//! the publication. The setting `mode` is `wal` to stream from a slot, or `table` to poll. `poll_by_status_column` selects
-//! polling by the status column `processed_at`. `code_spans` returns the parts of a text that are between backticks.
+//! `try_admin_command` returns whether a `pgoutbox` command succeeded, and its output.
+//! `UNPUBLISH_OUTBOX` removes the outbox from the publication. The setting `mode` is `wal` to
+//! stream from a slot, or `table` to poll. `poll_by_status_column` selects polling by the status
+//! column `processed_at`. `code_spans` returns the parts of a text that are between backticks.
 
 use std::process::Command;
 
@@ -30,7 +33,8 @@ scenarios!(
     recover_reports_what_it_marks,
 );
 
-/// Events 1 and 2 are written while the outbox is not in the publication, so the slot that `init` adopts will not deliver them.
+/// Events 1 and 2 are written while the outbox is not in the publication, so the slot that `init`
+/// adopts will not deliver them.
 async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
     fixture.run_sql("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
@@ -42,8 +46,9 @@ async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
 }
 
-/// Existing rows are skipped if the SQL script of `init --print` sets up the relay, or if a relay without stored state adopts a slot.
-/// In both cases, `run` must warn of those rows and print a command that sends them.
+/// Existing rows are skipped if the SQL script of `init --print` sets up the relay, or if a relay
+/// without stored state adopts a slot. In both cases, `run` must warn of those rows and print a
+/// command that sends them.
 async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     let script = tempfile::NamedTempFile::new().unwrap();
@@ -55,7 +60,8 @@ async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> Sce
             .arg(script.path()),
     );
 
-    // The first run follows the script of `init --print`. The second finds its state deleted, and adopts the slot.
+    // The first run follows the script of `init --print`. The second finds its state deleted, and
+    // adopts the slot.
     for _ in 0..2 {
         let mut relay = fixture.start_relay().await;
         run_suggested_command(
@@ -74,8 +80,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     fixture.insert_event(1).await;
     fixture.set_source_option("url", fixture.database.admin_url());
 
-    // With `--existing send`, a relay delivers the existing row. This relay has its own slot and publication, so it does not affect the
-    // one below.
+    // With `--existing send`, a relay delivers the existing row. This relay has its own slot and
+    // publication, so it does not affect the one below.
     let mut relay = Relay::start_with(
         &fixture.second_relay_settings(),
         &["--init", "--existing", "send"],
@@ -83,8 +89,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     );
     relay.wait_printed(1).await;
 
-    // Without that option, a relay skips the row. The printed command sends event 1, and then repeats event 2,
-    // so that the key ends on its newest event.
+    // Without that option, a relay skips the row. The printed command sends event 1, and then
+    // repeats event 2, so that the key ends on its newest event.
     fixture.set_source_option("mode", "table");
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     let warning = wait_for_skip_warning(&mut relay).await;
@@ -95,7 +101,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     expect_equal(&delivered_numbers(&relay), &[2, 1, 2])
 }
 
-/// The second `init` skips only event 3. Its command must send neither event 1, which is in another table, nor the marked event 2.
+/// The second `init` skips only event 3. Its command must send neither event 1, which is in another
+/// table, nor the marked event 2.
 async fn the_printed_command_omits_other_tables_and_processed_rows(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -115,7 +122,8 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     );
     let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
     let relay = fixture.start_relay().await;
-    // The relay marks the skipped event 3 too, so the suggested command cannot rely on the status column to find it.
+    // The relay marks the skipped event 3 too, so the suggested command cannot rely on the status
+    // column to find it.
     fixture.wait_for_sql("SELECT bool_and(processed_at IS NOT NULL) FROM added").await;
 
     // `recover` rejects a table that is not configured, and a condition with a misspelled column.
@@ -129,7 +137,8 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     expect_first_deliveries(&relay, &[3]).await
 }
 
-/// `init` has already skipped event 1, so `recover --skip` reports only event 2, and its suggested command sends only that event.
+/// `init` has already skipped event 1, so `recover --skip` reports only event 2, and its suggested
+/// command sends only that event.
 async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     fixture.admin_command(&["init"]);
@@ -139,7 +148,8 @@ async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-/// The relay marks a skipped row as if it had been sent. The suggested command must still send it afterwards.
+/// The relay marks a skipped row as if it had been sent. The suggested command must still send it
+/// afterwards.
 async fn recover_reports_what_it_marks(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.admin_command(&["init"]);
@@ -151,14 +161,16 @@ async fn recover_reports_what_it_marks(mut fixture: Fixture) -> ScenarioResult {
     expect_first_deliveries(&relay, &[1]).await
 }
 
-/// Waits for the relay's warning about skipped rows, and returns its message and its fix as one line.
+/// Waits for the relay's warning about skipped rows, and returns its message and its fix as one
+/// line.
 async fn wait_for_skip_warning(relay: &mut Relay) -> String {
     let line: Value =
         serde_json::from_str(&relay.wait_for_log(&["WARN", "skipped"]).await).unwrap();
     ["message", "fix"].map(|field| line[field].as_str().unwrap()).join("; ")
 }
 
-/// Finds the line of `output` that contains `row_count_text`, and runs the last command that this line suggests.
+/// Finds the line of `output` that contains `row_count_text`, and runs the last command that this
+/// line suggests.
 fn run_suggested_command(fixture: &Fixture, output: &str, row_count_text: &str) {
     let line =
         output.lines().find(|it| it.contains(row_count_text)).unwrap_or_else(|| panic!("{output}"));

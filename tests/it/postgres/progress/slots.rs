@@ -1,19 +1,23 @@
-//! Tests that no event is lost when a slot is replaced, when the relay switches to polling, or when `recover` runs.
+//! Tests that no event is lost when a slot is replaced, when the relay switches to polling, or when
+//! `recover` runs.
 //!
-//! Before it polls, a relay *drains* its slot: it delivers the events that the slot still holds. A slot is *adopted* if
-//! it existed before `init`.
+//! Before it polls, a relay *drains* its slot: it delivers the events that the slot still holds. A
+//! slot is *adopted* if it existed before `init`.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! `expect_first_deliveries` requires exactly the given events in order. It ignores duplicates and unnumbered *filler* rows.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! `expect_first_deliveries` requires exactly the given events in order. It ignores duplicates and
+//! unnumbered *filler* rows. In SQL, `$name` stands for the shared name of the test's database,
+//! relay role, slot and publication.
 //!
-//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `rows_left_after_clean` runs `pgoutbox clean`, for
-//! which all rows are old enough, and returns the numbers of the remaining events. `emit_message_sql(n)` writes event `n` as a
-//! logical message. `Refusal::from_run` runs a relay that must refuse to start.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `rows_left_after_clean`
+//! runs `pgoutbox clean`, for which all rows are old enough, and returns the numbers of the
+//! remaining events. `emit_message_sql(n)` writes event `n` as a logical message.
+//! `Refusal::from_run` runs a relay that must refuse to start.
 //!
-//! `recover` requests a backfill. `--from` selects the rows that a snapshot does not see, `--without` excludes one event, and
-//! `--skip` instead records all existing rows as processed and discards the slot's backlog.
+//! `recover` requests a backfill. `--from` selects the rows that a snapshot does not see,
+//! `--without` excludes one event, and `--skip` instead records all existing rows as processed and
+//! discards the slot's backlog.
 
 use serde_json::json;
 
@@ -23,8 +27,9 @@ use super::fixture::{
 };
 use crate::support::{Refusal, Relay};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. With `trust_slot`, the relay accepts a slot
-// at any position, and so overlooks the gap. With `drop_undrained`, it switches to polling without draining the slot.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. With
+// `trust_slot`, the relay accepts a slot at any position, and so overlooks the gap. With
+// `drop_undrained`, it switches to polling without draining the slot.
 scenarios!(
     a_slot_recreated_after_a_crash_is_backfilled unless "trust_slot",
     a_switch_to_polling_drains_the_slot unless "drop_undrained",
@@ -44,7 +49,8 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
     relay.wait_printed(1).await;
     relay.kill();
 
-    // The new slot starts after event 1. `drop` must refuse to remove the relay while that row is unprocessed.
+    // The new slot starts after event 1. `drop` must refuse to remove the relay while that row is
+    // unprocessed.
     fixture.insert_event(1).await;
     fixture.database.drop_slots().await;
     fixture.run_sql(CREATE_SLOT).await;
@@ -52,10 +58,12 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
     fixture.insert_event(2).await;
     let mut relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
-    // This is asserted only now, so that a sabotaged run returns its expected `Err` above instead of panicking here.
+    // This is asserted only now, so that a sabotaged run returns its expected `Err` above instead
+    // of panicking here.
     assert!(!is_droppable);
 
-    // The status keeps listing the replaced slot among the gaps, and asks the operator to acknowledge it. `recover` does that.
+    // The status keeps listing the replaced slot among the gaps, and asks the operator to
+    // acknowledge it. `recover` does that.
     relay
         .wait_status("the replaced slot", |status| {
             status["monitor"]["gaps"].to_string().contains("acknowledge")
@@ -68,7 +76,8 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
 
 /// The row of event 1 is deleted, so only the slot can deliver that event.
 async fn a_switch_to_polling_drains_the_slot(mut fixture: Fixture) -> ScenarioResult {
-    // The outbox starts without `xid`, which streaming does not need. The column is added for polling after both events are written.
+    // The outbox starts without `xid`, which streaming does not need. The column is added for
+    // polling after both events are written.
     fixture.run_sql("ALTER TABLE outbox DROP xid").await;
     fixture.admin_command(&["init"]);
     fixture
@@ -88,8 +97,8 @@ async fn a_switch_to_polling_drains_the_slot(mut fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
-/// Logical messages exist only in the slot. `recover` must keep the slot, and a polling relay that is not configured for
-/// the messages must refuse to start.
+/// Logical messages exist only in the slot. `recover` must keep the slot, and a polling relay that
+/// is not configured for the messages must refuse to start.
 async fn undelivered_messages_survive_recover_and_a_refused_switch(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -127,7 +136,8 @@ async fn recover_replaces_an_earlier_request(fixture: Fixture) -> ScenarioResult
     fixture.insert_event(2).await;
     let id = fixture.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
 
-    // The first two requests omit event 2. The last one includes it, and must prevail. Event 1 stays skipped, since the snapshot sees it.
+    // The first two requests omit event 2. The last one includes it, and must prevail. Event 1
+    // stays skipped, since the snapshot sees it.
     fixture.admin_command(&["recover", "--without", &id]);
     fixture.admin_command(&["recover", "--skip"]);
     fixture.admin_command(&["recover", "--from", &snapshot]);
@@ -150,7 +160,8 @@ async fn recover_refuses_to_exclude_an_ambiguous_id(mut fixture: Fixture) -> Sce
     expect_equal(&(is_ok, names_second_table), &(false, true))
 }
 
-/// The snapshot selects only event 2 for the backfill, but event 1 is still in the slot and must come first.
+/// The snapshot selects only event 2 for the backfill, but event 1 is still in the slot and must
+/// come first.
 async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(
     fixture: Fixture,
 ) -> ScenarioResult {

@@ -1,18 +1,21 @@
-//! Tests that no event is lost or reordered when tables join or leave the configuration or the publication, or are renamed.
+//! Tests that no event is lost or reordered when tables join or leave the configuration or the
+//! publication, or are renamed.
 //!
 //! A *tenant* is a table that the relay finds through a pattern, such as `public.outbox*`.
 //!
-//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
-//! `UNPUBLISH_OUTBOX` removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again.
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n`
+//! has the payload `n`, and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and
+//! publication. In the stored state, `registry` has one entry per table, which has a `pin` until
+//! the table's gap is backfilled. `UNPUBLISH_OUTBOX` removes the outbox from the publication, and
+//! `PUBLISH_OUTBOX` adds it again.
 //!
-//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
-//! duplicates. `rows_left_after_clean` runs `pgoutbox clean`, for which all rows are old enough, and returns the numbers of the
-//! remaining events. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its rows count
-//! as processed. `code_spans` returns the parts of a text that are between backticks. The setting `mode` is `wal` to stream from
-//! a slot, or `table` to poll.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those
+//! events in that order, ignoring duplicates. `rows_left_after_clean` runs `pgoutbox clean`, for
+//! which all rows are old enough, and returns the numbers of the remaining events.
+//! `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its
+//! rows count as processed. `code_spans` returns the parts of a text that are between backticks.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll.
 
 use std::time::Duration;
 
@@ -24,7 +27,8 @@ use super::fixture::{
 };
 use crate::support::{Relay, code_spans};
 
-/// Drops the event type's column, without which the relay does not read the table if the configuration names it.
+/// Drops the event type's column, without which the relay does not read the table if the
+/// configuration names it.
 const DROP_USED_COLUMN: &str = "ALTER TABLE outbox DROP type";
 const RESTORE_USED_COLUMN: &str = "ALTER TABLE outbox ADD type text DEFAULT 'happened'";
 
@@ -73,7 +77,8 @@ async fn a_publication_gap_is_backfilled(fixture: Fixture) -> ScenarioResult {
     Ok(())
 }
 
-/// The table leaves and rejoins the publication within one transaction, so the slot misses event 2 but has event 3.
+/// The table leaves and rejoins the publication within one transaction, so the slot misses event 2
+/// but has event 3.
 async fn no_row_overtakes_a_brief_gap(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     let relay = fixture.start_relay().await;
@@ -111,7 +116,8 @@ async fn a_tenant_is_sent_from_its_first_row(mut fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// Without an order column, the relay cannot backfill automatically, so it keeps streaming and reports the gap.
+/// Without an order column, the relay cannot backfill automatically, so it keeps streaming and
+/// reports the gap.
 async fn a_gap_without_an_order_column_is_reported_until_recover(
     fixture: Fixture,
 ) -> ScenarioResult {
@@ -144,14 +150,15 @@ async fn a_gap_without_an_order_column_is_reported_until_recover(
     }
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1, 2])?;
 
-    // Run the suggested `recover` command. Its backfill sends event 1, which therefore arrives after event 2.
+    // Run the suggested `recover` command. Its backfill sends event 1, which therefore arrives
+    // after event 2.
     Relay::run_command_line(&fixture.settings, &code_spans(gap["fix"].as_str().unwrap())[0]);
     relay.wait_status("the gap to close", |status| status["monitor"]["gaps"] == json!([])).await;
     expect_first_deliveries(&relay, &[2, 1]).await
 }
 
-/// `init` skips event 1. The old relay does not know the new table and confirms past event 2, which retention must keep
-/// and the next relay must send.
+/// `init` skips event 1. The old relay does not know the new table and confirms past event 2, which
+/// retention must keep and the next relay must send.
 async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -171,11 +178,12 @@ async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
-/// Retention keeps a row that a second relay has not processed. Removing the table from that relay's configuration is
-/// not enough to release the row; that takes `init --prune`.
+/// Retention keeps a row that a second relay has not processed. Removing the table from that
+/// relay's configuration is not enough to release the row; that takes `init --prune`.
 async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) -> ScenarioResult {
-    // `second_relay_settings` copies the fixture's current settings, with another slot and publication. This copy lists only `outbox`,
-    // whereas the second relay is first initialized with the pattern.
+    // `second_relay_settings` copies the fixture's current settings, with another slot and
+    // publication. This copy lists only `outbox`, whereas the second relay is first initialized
+    // with the pattern.
     let second_without_pattern = fixture.second_relay_settings();
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     let (succeeded, _) = fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
@@ -194,7 +202,8 @@ async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) 
     expect_equal(&fixture.rows_left_after_clean("outbox_2").await.len(), &0)
 }
 
-/// The second relay's row filter matches no row, but its stored progress, the snapshot `published_to`, must still advance.
+/// The second relay's row filter matches no row, but its stored progress, the snapshot
+/// `published_to`, must still advance.
 async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
     // These settings use the slot and the publication `second`.
@@ -210,8 +219,8 @@ async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> Sce
     fixture.wait_for_sql("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
     fixture.clean_until_empty("outbox").await;
 
-    // Both relays must then become idle: one relay's writes of its state must not cause writes by the other. Six seconds without a
-    // write count as idle.
+    // Both relays must then become idle: one relay's writes of its state must not cause writes by
+    // the other. Six seconds without a write count as idle.
     fixture
         .wait_for_sql("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay")
         .await;
@@ -256,7 +265,8 @@ async fn no_row_overtakes_a_gap_while_a_column_is_missing(mut fixture: Fixture) 
     expect_order_despite_blocked_backfill(fixture, DROP_USED_COLUMN, RESTORE_USED_COLUMN).await
 }
 
-/// A relay that switches to polling first drains its slot, which means that it delivers the events that are left in it.
+/// A relay that switches to polling first drains its slot, which means that it delivers the events
+/// that are left in it.
 async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.set_source_option("mode", "table");
@@ -269,7 +279,8 @@ async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Fixture)
     let mut relay = start_with_blocked_backfill(&fixture, DROP_USED_COLUMN).await;
     fixture.wait_for_stored_state("registry @? '$.tables.*.pin'").await;
     fixture.run_sql(&format!("{RESTORE_USED_COLUMN}; ALTER TABLE outbox RENAME TO events")).await;
-    // A faulty relay would receive event 2 instead of reporting the rename. Stop waiting then too, so that the order check fails.
+    // A faulty relay would receive event 2 instead of reporting the rename. Stop waiting then too,
+    // so that the order check fails.
     relay
         .wait_status("the new name or an event", |status| {
             status["reason"].to_string().contains("was renamed") || status["events_received"] != 0
@@ -321,8 +332,9 @@ async fn a_replaced_table_delivers_its_backlog(fixture: Fixture) -> ScenarioResu
     expect_first_deliveries(&fixture.start_relay().await, &[1]).await
 }
 
-/// In the WAL, event 1 has a table name that no longer exists. The relay can substitute the current name only for a table that
-/// existed when its session began. It must therefore end the session, log why, and read the event again.
+/// In the WAL, event 1 has a table name that no longer exists. The relay can substitute the current
+/// name only for a table that existed when its session began. It must therefore end the session,
+/// log why, and read the event again.
 async fn a_new_tenant_is_read_under_its_current_name(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);
@@ -399,7 +411,8 @@ async fn a_backlog_survives_the_rename_of_its_table_and_payload_column(
     expect_first_deliveries(&Relay::start(&fixture.settings), &[1, 2]).await
 }
 
-/// Checks that a streamed event waits for an earlier one whose backfill `obstacle_sql` blocks, until `repair_sql` has run.
+/// Checks that a streamed event waits for an earlier one whose backfill `obstacle_sql` blocks,
+/// until `repair_sql` has run.
 async fn expect_order_despite_blocked_backfill(
     fixture: Fixture,
     obstacle_sql: &str,
@@ -410,9 +423,10 @@ async fn expect_order_despite_blocked_backfill(
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// Leaves event 1 in a gap and event 2 in the slot, and runs `obstacle_sql`, which prevents the backfill.
-/// Then starts a relay, and waits until it is blocked or has received an event. The latter keeps a faulty relay from causing a
-/// timeout, so that the caller's check reports the wrong order.
+/// Leaves event 1 in a gap and event 2 in the slot, and runs `obstacle_sql`, which prevents the
+/// backfill. Then starts a relay, and waits until it is blocked or has received an event. The
+/// latter keeps a faulty relay from causing a timeout, so that the caller's check reports the wrong
+/// order.
 async fn start_with_blocked_backfill(fixture: &Fixture, obstacle_sql: &str) -> Relay {
     for statement in [
         UNPUBLISH_OUTBOX,

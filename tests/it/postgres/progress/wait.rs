@@ -1,10 +1,12 @@
-//! Tests that `pgoutbox wait` never succeeds before the rows are processed, and names the cause of a timeout.
+//! Tests that `pgoutbox wait` never succeeds before the rows are processed, and names the cause of
+//! a timeout.
 //!
-//! The fixture has an empty outbox, for which `init` has not run yet. `UNPUBLISH_OUTBOX` is the SQL that removes it from
-//! the publication, and `PUBLISH_OUTBOX` adds it again.
+//! The fixture has an empty outbox, for which `init` has not run yet. `UNPUBLISH_OUTBOX` is the SQL
+//! that removes it from the publication, and `PUBLISH_OUTBOX` adds it again.
 //!
-//! `scenarios!` runs each listed function as a test. The outbox has the order column `seq`, and the relay's only sink is named
-//! `out`. `poll_by_status_column` selects polling by the status column `processed_at`.
+//! `scenarios!` runs each listed function as a test. The outbox has the order column `seq`, and the
+//! relay's only sink is named `out`. `poll_by_status_column` selects polling by the status column
+//! `processed_at`.
 
 use serde_json::json;
 
@@ -13,8 +15,9 @@ use crate::support::{Relay, Settings, free_port, wait_until};
 
 scenarios!(an_update_or_a_rename_does_not_count_as_a_delivery, a_timeout_names_its_cause);
 
-/// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`. That makes the row look as
-/// if it were written after the start of `wait`, which waits only for earlier rows.
+/// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`. That
+/// makes the row look as if it were written after the start of `wait`, which waits only for earlier
+/// rows.
 async fn an_update_or_a_rename_does_not_count_as_a_delivery(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -22,7 +25,8 @@ async fn an_update_or_a_rename_does_not_count_as_a_delivery(
     fixture.admin_command(&["init"]);
     fixture.insert_event(1).await;
 
-    // The first pass keeps the order column `seq`, since a bare SELECT does nothing. The second runs without that column.
+    // The first pass keeps the order column `seq`, since a bare SELECT does nothing. The second
+    // runs without that column.
     for change in ["SELECT", "ALTER TABLE outbox DROP seq"] {
         fixture.run_sql(change).await;
         let mut wait = Relay::start_command(&fixture.settings, "wait", &["--timeout", "1s"]);
@@ -44,8 +48,9 @@ async fn a_timeout_names_its_cause(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_OUTBOX).await;
     expect_timeout_with_cause(&fixture.settings, "no relay is active").await?;
 
-    // Nothing listens on the sink's port. With `http: off`, `wait` has no relay endpoint to ask, and probes the sink itself.
-    // In the second case, it takes the cause from the status of a running relay.
+    // Nothing listens on the sink's port. With `http: off`, `wait` has no relay endpoint to ask,
+    // and probes the sink itself. In the second case, it takes the cause from the status of a
+    // running relay.
     let sink = json!({"http": {"url": format!("http://127.0.0.1:{}", free_port())}});
     let settings = fixture.settings.clone().with("sinks.out", sink);
     expect_timeout_with_cause(&settings.clone().with("http", "off"), "sink `out` is unavailable")
@@ -57,7 +62,8 @@ async fn a_timeout_names_its_cause(fixture: Fixture) -> ScenarioResult {
 
 /// Repeats `pgoutbox wait` until its error names `cause`. Every attempt must exit with code 1.
 ///
-/// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and 3 s for its own diagnosis.
+/// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and 3
+/// s for its own diagnosis.
 async fn expect_timeout_with_cause(settings: &Settings, cause: &str) -> ScenarioResult {
     wait_until(cause, async || {
         let output = Relay::command(settings, "wait", &["--timeout", "0s"]);

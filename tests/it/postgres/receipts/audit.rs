@@ -1,21 +1,27 @@
-//! Tests operations that make an undelivered row count as processed. Retention must keep the row, and the audit must list it.
+//! Tests operations that make an undelivered row count as processed. Retention must keep the row,
+//! and the audit must list it.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
-//! The polling tests create such a row by copying the `xid` of a processed row, so that no poll reads it.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*. The polling tests create such a row by copying the `xid` of a processed row,
+//! so that no poll reads it. In SQL, `$name` stands for the shared name of the test's database,
+//! relay role, slot and publication.
 //!
-//! `Outbox` is a database with the table `outbox` and a relay's settings. `create_with_ddl` takes extra columns and table
-//! options, and `assert_exit_and_output` a `pgoutbox` command, its exit code and texts that it must print.
+//! `Outbox` is a database with the table `outbox` and a relay's settings. `create_with_ddl` takes
+//! extra columns and table options, and `assert_exit_and_output` a `pgoutbox` command, its exit
+//! code and texts that it must print.
 //!
-//! A row's payload is its ID. `clean_until_remaining_ids` repeats `clean` until only the listed IDs are left, so `""` means an
-//! empty table. `traced_state` returns the state that `trace` reports for an ID. The setting `mode` is `wal` to stream from a
-//! slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks or audits. In the JSON
-//! of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the tables that were not audited.
-//! An operator *accepts* an unaccounted row to give it up as undelivered, which lets retention delete it.
+//! A row's payload is its ID. `clean_until_remaining_ids` repeats `clean` until only the listed IDs
+//! are left, so `""` means an empty table. `traced_state` returns the state that `trace` reports
+//! for an ID. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `with_short_waits` shortens the relay's backoff and its waits before it parks or audits. In the
+//! JSON of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists
+//! the tables that were not audited. An operator *accepts* an unaccounted row to give it up as
+//! undelivered, which lets retention delete it.
 //!
-//! `pgoutbox wait` exits with code 0 once the existing rows are processed, and with 1 if one is parked or unaccounted. `pgoutbox audit`
-//! exits with 1 if it lists a row. Their messages call processed rows *published*.
+//! `pgoutbox wait` exits with code 0 once the existing rows are processed, and with 1 if one is
+//! parked or unaccounted. `pgoutbox audit` exits with 1 if it lists a row. Their messages call
+//! processed rows *published*.
 
 use serde_json::json;
 
@@ -62,7 +68,8 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
     outbox.assert_exit_and_output("wait", 1, &["`100` in `public.outbox`", "audit"]);
     assert_eq!(outbox.traced_state(100), "unaccounted");
 
-    // `--reason` belongs to `--accept`. If it is given with `--resend`, the row must still be resent instead of accepted.
+    // `--reason` belongs to `--accept`. If it is given with `--resend`, the row must still be
+    // resent instead of accepted.
     outbox.assert_exit_and_output(
         "audit --resend --reason repair",
         0,
@@ -90,7 +97,8 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
     outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
-    // `WHY` is the placeholder in the command that the audit suggests, so it is rejected as a reason.
+    // `WHY` is the placeholder in the command that the audit suggests, so it is rejected as a
+    // reason.
     outbox.assert_exit_and_output("audit --accept --reason WHY", 2, &["a reason is required"]);
     outbox.assert_exit_and_output(
         "audit --accept --reason copied --id 3",
@@ -143,15 +151,17 @@ async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
         &[],
     );
 
-    // Move the receipt horizon into the past, so that the backdated rows need receipts. The horizon is stored as `"time"` in
-    // the JSON column `resend` of the row `<slot>/state`. In that row, `epoch` must be the ID of the transaction that last wrote it.
-    // The statement sets it accordingly, because the relay would otherwise detect the manual edit and refuse to start.
+    // Move the receipt horizon into the past, so that the backdated rows need receipts. The horizon
+    // is stored as `"time"` in the JSON column `resend` of the row `<slot>/state`. In that row,
+    // `epoch` must be the ID of the transaction that last wrote it. The statement sets it
+    // accordingly, because the relay would otherwise detect the manual edit and refuse to start.
     outbox
         .run_sql(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
         .await;
     let _relay = Relay::streaming(&outbox.settings).await;
 
-    // These statements insert a row that is `days` old, and attach a table as the partition for the two hours around it.
+    // These statements insert a row that is `days` old, and attach a table as the partition for the
+    // two hours around it.
     let insert = |table: &str, days: u32| {
         format!(
             "INSERT INTO {table} (aggregate_type, aggregate_id, event_type, payload, seq, created_at) VALUES ('order', 'a', 'order', '1', {days}, now() - interval '{days} days')"
@@ -164,7 +174,8 @@ async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
         )
     };
 
-    // `unread` gets its row before it is attached, so only the row of `sent` is streamed and has a receipt.
+    // `unread` gets its row before it is attached, so only the row of `sent` is streamed and has a
+    // receipt.
     let like = "(LIKE outbox INCLUDING ALL EXCLUDING IDENTITY)";
     outbox
         .run_sql(&format!(
@@ -190,8 +201,8 @@ async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
     assert_eq!(outbox.query_value("SELECT count(*) FROM unread").await, "1");
 }
 
-/// The audit lists at most 10,000 unaccounted rows. With five more, retention must delete nothing, not even the delivered
-/// row 0, until the listed rows are accepted.
+/// The audit lists at most 10,000 unaccounted rows. With five more, retention must delete nothing,
+/// not even the delivered row 0, until the listed rows are accepted.
 async fn a_full_list_of_unaccounted_rows_stops_retention(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
     outbox.set_source_option("mode", "table");
@@ -256,7 +267,8 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     outbox.assert_exit_and_output("audit", 0, &[]);
 }
 
-/// Creates a polled outbox in which row 1 is delivered and row 2 is unaccounted. No relay is left running.
+/// Creates a polled outbox in which row 1 is delivered and row 2 is unaccounted. No relay is left
+/// running.
 async fn outbox_with_unaccounted_row(server: Server) -> Outbox {
     let mut outbox = Outbox::uninitialized(server).await;
     outbox.set_source_option("mode", "table");
@@ -292,7 +304,8 @@ async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) 
 
 async fn column_conversions_keep_the_audit_or_move_the_receipt_horizon(server: Server) {
     let outbox = outbox_with_unaccounted_row(server).await;
-    // A receipt identifies its row by the ID's text and the creation time. This conversion changes neither.
+    // A receipt identifies its row by the ID's text and the creation time. This conversion changes
+    // neither.
     outbox.run_sql("ALTER TABLE outbox ALTER id TYPE integer").await;
     outbox.assert_exit_and_output("audit", 1, &["1 published row without"]);
     outbox.assert_exit_and_output("audit --accept --reason test", 0, &[]);

@@ -1,12 +1,15 @@
-//! Tests which tables the relay's background audit scans, and that receipts expire only after their rows are audited.
+//! Tests which tables the relay's background audit scans, and that receipts expire only after their
+//! rows are audited.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
-//! `assert_exit_and_output` takes a pgoutbox command, its expected exit code, and texts that it must print.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*. `assert_exit_and_output` takes a pgoutbox command, its expected exit code, and
+//! texts that it must print.
 //!
-//! `insert_unaccounted_row` takes a table and an ID. `wait_for_query_value` treats NULL as `""`, which the queries below return
-//! if they find no rows. `clean_until_remaining_ids` repeats `clean` until only the listed IDs are left. The setting `mode` is
-//! `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks
+//! `insert_unaccounted_row` takes a table and an ID. `wait_for_query_value` treats NULL as `""`,
+//! which the queries below return if they find no rows. `clean_until_remaining_ids` repeats `clean`
+//! until only the listed IDs are left. The setting `mode` is `wal` to stream from a slot, or
+//! `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks
 //! or audits.
 
 use std::time::Duration;
@@ -33,7 +36,8 @@ const UNACCOUNTED_IDS_QUERY: &str =
 const TABLES_WITH_RECEIPTS_QUERY: &str =
     "SELECT string_agg(DISTINCT table_name, ' ') FROM pgoutbox.receipts";
 
-/// The audit skips a partition whose size and statistics are unchanged, but must scan it before its receipts expire.
+/// The audit skips a partition whose size and statistics are unchanged, but must scan it before its
+/// receipts expire.
 async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Server) {
     let extra_columns = "";
     let mut outbox =
@@ -53,26 +57,29 @@ async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Ser
         )
         .await;
 
-    // Row 2 fits into the existing block of `low`. Only `high` grows, so the audit finds only row 100.
+    // Row 2 fits into the existing block of `low`. Only `high` grows, so the audit finds only
+    // row 100.
     outbox.insert_unaccounted_row("outbox", 2).await;
     outbox.insert_unaccounted_row("outbox", 100).await;
     outbox.wait_for_query_value(UNACCOUNTED_IDS_QUERY, "100").await;
     relay.terminate().await;
 
-    // Before the receipts expire, the audit must scan `low` after all. It finds row 2, so retention keeps both unaccounted rows.
+    // Before the receipts expire, the audit must scan `low` after all. It finds row 2, so retention
+    // keeps both unaccounted rows.
     outbox.set_source_option("receipt_retention", "1s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
     outbox.clean_until_remaining_ids("2 100").await;
 }
 
-/// `audit_budget` limits how much the audit reads. The receipts of a table that is too large for it are kept, while
-/// those of the small tables expire.
+/// `audit_budget` limits how much the audit reads. The receipts of a table that is too large for it
+/// are kept, while those of the small tables expire.
 async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Server) {
     let extra_columns = "";
     let mut outbox = Outbox::create_with_ddl(server, extra_columns, "WITH (fillfactor = 10)").await;
     outbox.run_sql(&format!("CREATE TABLE small (id bigserial, {COLUMNS_WITHOUT_ID}); CREATE TABLE timeless (LIKE small INCLUDING ALL); ALTER TABLE timeless DROP created_at")).await;
-    // With the low fill factor, each row takes a block of 8 KiB, which makes about 64 MB. Negative IDs leave 1 and 2 free for later rows.
+    // With the low fill factor, each row takes a block of 8 KiB, which makes about 64 MB. Negative
+    // IDs leave 1 and 2 free for later rows.
     outbox.run_sql("INSERT INTO outbox (id, payload) SELECT -n, repeat('x', 500) FROM generate_series(1, 8000) AS n").await;
     outbox.set_source_option("tables", json!(["public.outbox", "public.small", "public.timeless"]));
     outbox.set_source_option("mode", "table");
@@ -92,32 +99,37 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     outbox.insert_unaccounted_row("outbox", 2).await;
 
     let settings = outbox.settings.clone().with_short_waits();
-    // This alert fires as soon as the audit is more than one second behind, which the tiny budget causes.
+    // This alert fires as soon as the audit is more than one second behind, which the tiny budget
+    // causes.
     let rules = json!([{"audit_lag_seconds": {"above": "1s", "for": "0s"}}]);
     let mut relay = Relay::streaming(
         &settings.clone().with("source.postgres.audit_budget", "1MiB").with("alerts.rules", rules),
     )
     .await;
     outbox.assert_exit_and_output("wait", 0, &[]);
-    // A receipt without a creation time is kept an hour longer, so backdate that of the table `timeless`.
+    // A receipt without a creation time is kept an hour longer, so backdate that of the table
+    // `timeless`.
     outbox.run_sql("UPDATE pgoutbox.receipts SET written_at = written_at - interval '1 h' WHERE oldest_created IS NULL").await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "public.outbox").await;
-    // The lag is measured from the audit's position to the processed rows, so give the relay a newer row to process.
+    // The lag is measured from the audit's position to the processed rows, so give the relay a
+    // newer row to process.
     outbox.run_sql(&insert_row_sql("small", 2, "order", "a")).await;
     relay
         .wait_status("the alert", |status| status["alerts"][0]["metric"] == "audit_lag_seconds")
         .await;
     relay.terminate().await;
 
-    // The budget is per hour, and each run of the audit gets a twelfth of it, here 40 MiB. Two runs cover the 64 MB of the large table.
-    // Its receipts can then expire, and its unaccounted row 2 is found.
+    // The budget is per hour, and each run of the audit gets a twelfth of it, here 40 MiB. Two runs
+    // cover the 64 MB of the large table. Its receipts can then expire, and its unaccounted row
+    // 2 is found.
     let _relay = Relay::streaming(&settings.with("source.postgres.audit_budget", "480MiB")).await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
     assert_eq!(outbox.query_value(UNACCOUNTED_IDS_QUERY).await, "2");
 }
 
-/// Once receipts have expired, rows of that age normally need none. That must not extend to a parked row, which never had a receipt.
-/// If its parked event is deleted, the row becomes unaccounted, and retention keeps it.
+/// Once receipts have expired, rows of that age normally need none. That must not extend to a
+/// parked row, which never had a receipt. If its parked event is deleted, the row becomes
+/// unaccounted, and retention keeps it.
 async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
     let mut outbox = Outbox::initialized(server).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
@@ -141,7 +153,8 @@ async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
     outbox.clean_until_remaining_ids("2").await;
 }
 
-/// A rewrite moves rows to other blocks, so a scan by block ranges must fail after VACUUM FULL, but not after VACUUM.
+/// A rewrite moves rows to other blocks, so a scan by block ranges must fail after VACUUM FULL, but
+/// not after VACUUM.
 async fn a_scan_notices_a_rewrite(server: Server) {
     let outbox = Outbox::uninitialized(server).await;
     outbox.insert(1, "order", "a").await;
@@ -170,7 +183,8 @@ async fn a_scan_notices_a_rewrite(server: Server) {
     for (statement, expected_error_code) in
         [("VACUUM outbox", None), ("VACUUM FULL outbox", Some(REWRITTEN))]
     {
-        // The scan remembers the table's data files as they are before the statement. The table has one block, so one step finishes it.
+        // The scan remembers the table's data files as they are before the statement. The table has
+        // one block, so one step finishes it.
         let files = TableFile::all(&session, &table, oid).await.unwrap();
         let every_row = Condition::all([]);
         let mut scan = BlockScan::new(&table, files, every_row, limits);

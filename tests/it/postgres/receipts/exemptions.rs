@@ -1,14 +1,17 @@
-//! Tests that a failure to store receipts exempts from the audit the rows that settle meanwhile, and no others.
+//! Tests that a failure to store receipts exempts from the audit the rows that settle meanwhile,
+//! and no others.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
-//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
-//! `assert_exit_and_output` takes a `pgoutbox` command line, its expected exit code, and texts that it must print.
-//! `with_short_waits` limits the relay's backoff to 3 s, and makes it park held events after 1 s.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*. In SQL, `$name` stands for the shared name of the test's database, relay role,
+//! slot and publication. `assert_exit_and_output` takes a `pgoutbox` command line, its expected
+//! exit code, and texts that it must print. `with_short_waits` limits the relay's backoff to 3 s,
+//! and makes it park held events after 1 s.
 //!
-//! A row's payload is its ID. `traced_state` returns the state that `trace` reports for an ID, which is `delivered` only if a
-//! receipt exists. In the JSON of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the
-//! tables that were not audited. `wait_processed` waits until the stored state covers all rows. A test's only sink is `out`.
+//! A row's payload is its ID. `traced_state` returns the state that `trace` reports for an ID,
+//! which is `delivered` only if a receipt exists. In the JSON of `audit`, `compared` counts the
+//! rows that were checked for a receipt, and `omitted` lists the tables that were not audited.
+//! `wait_processed` waits until the stored state covers all rows. A test's only sink is `out`.
 
 use serde_json::json;
 
@@ -63,21 +66,24 @@ async fn a_locked_receipt_table_exempts_only_the_rows_settled_meanwhile(server: 
     outbox.assert_exit_and_output("audit", 0, &[]);
     outbox.assert_exit_and_output("trace 2", 0, &["receipts of that time were lost"]);
 
-    // Without any receipts, the audit lists exactly the rows that are not exempt: the first and the last.
+    // Without any receipts, the audit lists exactly the rows that are not exempt: the first and the
+    // last.
     outbox.run_sql("DELETE FROM pgoutbox.receipts").await;
     assert_eq!(outbox.unaccounted_ids(), ["1".to_owned(), id.to_string()]);
 }
 
 async fn an_exhausted_connection_limit_loses_no_receipt(server: Server) {
     let mut outbox = Outbox::initialized(server).await;
-    // This timeout also sets how often the relay renews its connections. A shorter one would be unreliable on a busy machine: the
-    // relay reconnects if it stalls for half of the timeout, and the connection limit below would prevent that.
+    // This timeout also sets how often the relay renews its connections. A shorter one would be
+    // unreliable on a busy machine: the relay reconnects if it stalls for half of the timeout,
+    // and the connection limit below would prevent that.
     outbox.set_source_option("wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_processed().await;
 
-    // Forbid new connections, and wait until the 12 s renewal interval has passed. The relay must keep its old connection.
+    // Forbid new connections, and wait until the 12 s renewal interval has passed. The relay must
+    // keep its old connection.
     outbox.run_sql("ALTER ROLE $name CONNECTION LIMIT 0").await;
     outbox
         .wait_for_query_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t")
@@ -98,7 +104,8 @@ async fn parked_and_backfilled_events_are_exempt_after_a_revoked_grant(server: S
     outbox.wait_processed().await;
     relay.terminate().await;
 
-    // Events 1 and 3 are parked, and event 4 falls into a gap. All three are then delivered without a receipt.
+    // Events 1 and 3 are parked, and event 4 falls into a gap. All three are then delivered without
+    // a receipt.
     outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
     outbox.insert(4, "order", "b").await;
     outbox.run_sql("ALTER PUBLICATION $name ADD TABLE outbox").await;
@@ -130,8 +137,9 @@ async fn a_relay_killed_with_unwritable_state_raises_no_alarm(server: Server) {
 
     outbox.run_sql("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
     outbox.insert(2, "order", "a").await;
-    // A relay that can store neither receipts nor an exemption confirms a tagged position, two bytes before the LSN that it has reached.
-    // That tag tells the next session to exempt the rows. Wait for the slot to get there, and then kill the relay by dropping it.
+    // A relay that can store neither receipts nor an exemption confirms a tagged position, two
+    // bytes before the LSN that it has reached. That tag tells the next session to exempt the
+    // rows. Wait for the slot to get there, and then kill the relay by dropping it.
     let end = outbox.query_value("SELECT pg_current_wal_insert_lsn() - 2").await;
     let is_confirmed = format!(
         "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE database = current_database()"

@@ -1,15 +1,19 @@
-//! Tests that a receipt belongs to exactly one row, although IDs repeat across tenants' tables and after a truncation.
+//! Tests that a receipt belongs to exactly one row, although IDs repeat across tenants' tables and
+//! after a truncation.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*.
 //!
-//! The fixture `Outbox` has a table without a primary key, and the settings of a relay that prints its events. A row's
-//! payload is its ID. `assert_exit_and_output` takes a pgoutbox command, its exit code, and parts of its output.
+//! The fixture `Outbox` has a table without a primary key, and the settings of a relay that prints
+//! its events. A row's payload is its ID. `assert_exit_and_output` takes a pgoutbox command, its
+//! exit code, and parts of its output.
 //!
-//! `traced_state` returns the state that `trace` reports for an ID. `insert_unaccounted_row` takes a table and an ID. It copies
-//! the transaction ID column `xid` from a processed row, so that the new row counts as processed without being sent.
-//! The setting `mode` is `wal` to stream from a slot, or `table` to poll.
-//! `with_short_waits` shortens the relay's backoff and its waits before it parks or audits.
+//! `traced_state` returns the state that `trace` reports for an ID. `insert_unaccounted_row` takes
+//! a table and an ID. It copies the transaction ID column `xid` from a processed row, so that the
+//! new row counts as processed without being sent. The setting `mode` is `wal` to stream from a
+//! slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before
+//! it parks or audits.
 
 use serde_json::json;
 
@@ -54,7 +58,8 @@ async fn a_reused_id_is_told_apart_by_the_retention_column(server: Server) {
         json!([{"table": "public.outbox", "retention": {"keep": "1h", "column": "inserted_at"}}]),
     );
     assert_reused_ids_are_traced_separately(&outbox).await;
-    // Use both IDs a third time. These rows have a later `inserted_at`, so the earlier receipts must not account for them.
+    // Use both IDs a third time. These rows have a later `inserted_at`, so the earlier receipts
+    // must not account for them.
     outbox.insert_unaccounted_row("outbox", 1).await;
     outbox.insert_unaccounted_row("outbox", 2).await;
     assert_eq!(outbox.unaccounted_ids(), ["1", "2"]);
@@ -85,7 +90,8 @@ async fn receipts_and_resends_apply_only_to_their_own_table(server: Server) {
     outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
 
-    // The copied row has an old `xid`, so no poll reads it. The dropped table's receipt for ID 1 must not account for it.
+    // The copied row has an old `xid`, so no poll reads it. The dropped table's receipt for ID 1
+    // must not account for it.
     outbox.run_sql("INSERT INTO outbox SELECT * FROM outbox_b; UPDATE outbox SET payload = 'missed'; DROP TABLE outbox_b").await;
     let relay = Relay::streaming(&outbox.settings).await;
     outbox.assert_exit_and_output(
@@ -147,8 +153,9 @@ async fn a_receipt_finds_its_table_without_visiting_the_other_tenants(server: Se
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
 
-    // With the receipts of two tables in one statement, the planner does not know which name it will look for. The first write also
-    // loads the server's caches, so only the second is measured.
+    // With the receipts of two tables in one statement, the planner does not know which name it
+    // will look for. The first write also loads the server's caches, so only the second is
+    // measured.
     let buffers_of_receipts = async |id| {
         outbox.run_sql("SELECT pg_stat_statements_reset()").await;
         let inserts =

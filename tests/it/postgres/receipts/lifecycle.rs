@@ -1,15 +1,17 @@
-//! Tests receipts from `init` to `drop`: when they are turned off, when they expire, in a database with a publication of
-//! all tables, and in a LATIN1 database.
+//! Tests receipts from `init` to `drop`: when they are turned off, when they expire, in a database
+//! with a publication of all tables, and in a LATIN1 database.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*.
 //!
 //! `assert_exit_and_output` takes a command, its expected exit code, and texts that it must print.
-//! `clean_until_remaining_ids` repeats `clean` until only the listed rows are left, so "" means an empty table.
+//! `clean_until_remaining_ids` repeats `clean` until only the listed rows are left, so "" means an
+//! empty table.
 //!
-//! `traced_state` returns the state that `trace` reports for an ID. `query_value` returns `""` for NULL. The setting `mode` is
-//! `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks
-//! or audits.
+//! `traced_state` returns the state that `trace` reports for an ID. `query_value` returns `""` for
+//! NULL. The setting `mode` is `wal` to stream from a slot, or `table` to poll. `with_short_waits`
+//! shortens the relay's backoff and its waits before it parks or audits.
 
 use super::Outbox;
 use crate::support::{Database, Relay, Server, wait_until};
@@ -25,7 +27,8 @@ const COUNT_RECEIPTS: &str = "SELECT count(*) FROM pgoutbox.receipts";
 
 async fn a_period_without_receipts_raises_no_alarm(server: Server) {
     let outbox = Outbox::initialized(server).await;
-    // `auto`, the default, stores receipts in this database, so only row 2 is delivered without one.
+    // `auto`, the default, stores receipts in this database, so only row 2 is delivered without
+    // one.
     for (id, receipts) in [(1, "auto"), (2, "off"), (3, "auto")] {
         let mut relay =
             Relay::streaming(&outbox.settings.clone().with("source.postgres.receipts", receipts))
@@ -35,12 +38,14 @@ async fn a_period_without_receipts_raises_no_alarm(server: Server) {
         relay.terminate().await;
     }
 
-    // Turning receipts on again has moved the receipt horizon, so the audit checks only row 3 for a receipt.
+    // Turning receipts on again has moved the receipt horizon, so the audit checks only row 3 for a
+    // receipt.
     assert_eq!(outbox.command_json("audit")["compared"], 1);
     assert_eq!([1, 2, 3].map(|id| outbox.traced_state(id)), ["delivered", "unknown", "delivered"]);
     outbox.clean_until_remaining_ids("").await;
 
-    // `drop` must report that it removes the relay's receipts, and must leave no schema `pgoutbox` behind.
+    // `drop` must report that it removes the relay's receipts, and must leave no schema `pgoutbox`
+    // behind.
     outbox.assert_exit_and_output(
         &format!("drop --force --url {}", outbox.database.admin_url()),
         0,
@@ -59,8 +64,8 @@ async fn receipts_expire_after_their_audit(server: Server) {
     outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
 
-    // Row 2 copies the transaction ID of row 1, so it counts as processed although no poll has read it. The audit must list it as
-    // unaccounted before any receipt expires.
+    // Row 2 copies the transaction ID of row 1, so it counts as processed although no poll has read
+    // it. The audit must list it as unaccounted before any receipt expires.
     outbox.run_sql("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
     assert_eq!(outbox.query_value(COUNT_RECEIPTS).await, "1");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
@@ -74,8 +79,9 @@ async fn receipts_expire_after_their_audit(server: Server) {
     assert_eq!(outbox.traced_state(2), "unaccounted");
 }
 
-/// A publication `FOR ALL TABLES` would include the receipt table, and a subscriber that lacks that table would stop replicating.
-/// In such a database, `init` therefore creates the table only with `receipts: on`.
+/// A publication `FOR ALL TABLES` would include the receipt table, and a subscriber that lacks that
+/// table would stop replicating. In such a database, `init` therefore creates the table only with
+/// `receipts: on`.
 async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(server: Server) {
     let mut outbox = Outbox::create_with_ddl(
         server,
@@ -97,7 +103,8 @@ async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(se
     outbox.assert_exit_and_output("wait", 0, &[]);
     assert_eq!(outbox.traced_state(1), "delivered");
 
-    // The tables are published, so these statements would fail if one of them had no replica identity.
+    // The tables are published, so these statements would fail if one of them had no replica
+    // identity.
     outbox.run_sql("DELETE FROM pgoutbox.receipts; DELETE FROM pgoutbox.unaccounted; DELETE FROM pgoutbox.audit").await;
 }
 

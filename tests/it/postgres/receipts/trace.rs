@@ -1,14 +1,17 @@
-//! Tests what `pgoutbox trace` reports about an event in each state, and the exit codes of `pgoutbox wait`.
+//! Tests what `pgoutbox trace` reports about an event in each state, and the exit codes of
+//! `pgoutbox wait`.
 //!
-//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
-//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the
+//! type `order`, drops `audit`, and parks `unrouted`. A processed row that lacks a required receipt
+//! is *unaccounted*.
 //!
-//! `Outbox` is a database with the table `outbox` and a relay's settings. `assert_exit_and_output` takes a `pgoutbox` command,
-//! its exit code and texts that it must print.
+//! `Outbox` is a database with the table `outbox` and a relay's settings. `assert_exit_and_output`
+//! takes a `pgoutbox` command, its exit code and texts that it must print.
 //!
-//! A row's payload is its ID, and the route that drops `audit` is the second one. `traced_state` returns the state that `trace`
-//! reports for an ID. The setting `mode` is `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the
-//! relay's backoff and its waits before it parks or audits. In the JSON of `audit`, `compared` counts the rows that were checked
+//! A row's payload is its ID, and the route that drops `audit` is the second one. `traced_state`
+//! returns the state that `trace` reports for an ID. The setting `mode` is `wal` to stream from a
+//! slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before
+//! it parks or audits. In the JSON of `audit`, `compared` counts the rows that were checked
 //! for a receipt, and `omitted` lists the tables that were not audited.
 
 use serde_json::{Value, json};
@@ -34,7 +37,8 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
             insert_row_sql("outbox", 2, "order", "a")
         ))
         .await;
-    // Row 2 is already deleted, so its event exists only in the WAL. Event 3 will be dropped by its route.
+    // Row 2 is already deleted, so its event exists only in the WAL. Event 3 will be dropped by its
+    // route.
     outbox.insert(3, "audit", "a").await;
     outbox.assert_exit_and_output("trace 1", 0, &["not read yet", "no running relay"]);
     outbox.assert_exit_and_output("wait --timeout 0s", 1, &["timed out", "no relay is reading it"]);
@@ -75,7 +79,8 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
 
     relay.terminate().await;
     assert_eq!(outbox.traced_state(1), "delivered");
-    // An unused ID, SQL syntax, a terminal escape sequence and a number beyond `bigint` are all just unknown.
+    // An unused ID, SQL syntax, a terminal escape sequence and a number beyond `bigint` are all
+    // just unknown.
     for id in ["99", "';--", "\u{1b}[2J", "99999999999999999999"] {
         outbox.assert_exit_and_output(
             &format!("trace {id}"),
@@ -107,7 +112,8 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
     kafka.signal(/* broker */ 0, "CONT");
     outbox.assert_exit_and_output("wait", 0, &[]);
 
-    // `--record` reads the event back from Kafka. It is the second record of its partition, at offset 1.
+    // `--record` reads the event back from Kafka. It is the second record of its partition, at
+    // offset 1.
     let mut reader = Reader::new(&topics);
     let record = &reader.read_count(2)[1];
     let event = &outbox.command_json("trace 2 --record")["events"][0];
@@ -147,7 +153,8 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
     assert_eq!([1, 2, 3, 4].map(|id| outbox.traced_state(id)), ["delivered"; 4]);
 }
 
-/// Ordinary polling finds rows by their `xid` column, and so finds only row 2. `wait` must not return until row 1 is delivered too.
+/// Ordinary polling finds rows by their `xid` column, and so finds only row 2. `wait` must not
+/// return until row 1 is delivered too.
 async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
     outbox.set_source_option("mode", "table");

@@ -2,12 +2,14 @@
 //!
 //! The next relay must resume the resend, and the last record of each key must be its newest event.
 //!
-//! The `Fixture` is an initialized outbox with Kafka topics. A *load* writes events in the background, and stopping it
-//! returns their history. `small_unless_soak` chooses its second number only in a long soak run.
+//! The `Fixture` is an initialized outbox with Kafka topics. A *load* writes events in the
+//! background, and stopping it returns their history. `small_unless_soak` chooses its second number
+//! only in a long soak run.
 //!
-//! `with_row_timestamps` takes each record's timestamp from its row, so that a resent record equals its original.
-//! `assert_newest_last` asserts that each key ends on its newest event, and that no event is lost, altered or reordered.
-//! `read_count(n)` waits until `n` records have arrived in total. `read_all_committed` and `read_queues` wait for every event in a history.
+//! `with_row_timestamps` takes each record's timestamp from its row, so that a resent record equals
+//! its original. `assert_newest_last` asserts that each key ends on its newest event, and that no
+//! event is lost, altered or reordered. `read_count(n)` waits until `n` records have arrived in
+//! total. `read_all_committed` and `read_queues` wait for every event in a history.
 
 use rand::Rng;
 
@@ -90,8 +92,9 @@ async fn a_killed_resend_resumes_over_rabbitmq(version: RabbitVersion) {
         relay = Relay::streaming(&settings).await;
     }
 
-    // Stop the writers before waiting for the resend. A resend includes the events that are written while it runs, and on a busy
-    // machine, quorum queues are so slow that it would never catch up with the writers.
+    // Stop the writers before waiting for the resend. A resend includes the events that are written
+    // while it runs, and on a busy machine, quorum queues are so slow that it would never catch
+    // up with the writers.
     let history = load.stop().await;
     wait_resend_done(&database).await;
     let deliveries = deliveries_from_messages(read_queues(&history, &mut reader).await);
@@ -99,8 +102,9 @@ async fn a_killed_resend_resumes_over_rabbitmq(version: RabbitVersion) {
         .assert_newest_last();
 }
 
-/// Checks `deliveries` against the committed events in `history`, and asserts that some were resent. Apart from its extra
-/// header, a resent record must equal its original. `destinations` says where each event is expected.
+/// Checks `deliveries` against the committed events in `history`, and asserts that some were
+/// resent. Apart from its extra header, a resent record must equal its original. `destinations`
+/// says where each event is expected.
 fn check_with_resent_deliveries(
     history: &History,
     mut deliveries: Vec<Delivery>,

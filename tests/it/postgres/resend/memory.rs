@@ -1,7 +1,8 @@
-//! Tests that a large resend runs in bounded memory while live events of the same keys flow, and that each key ends on
-//! its newest event.
+//! Tests that a large resend runs in bounded memory while live events of the same keys flow, and
+//! that each key ends on its newest event.
 //!
-//! The test resends 3,000 events of 18 KB, or 150,000 if `PGOUTBOX_SOAK` is set. Events are numbered in insert order.
+//! The test resends 3,000 events of 18 KB, or 150,000 if `PGOUTBOX_SOAK` is set. Events are
+//! numbered in insert order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     let database = create_outbox_with_order_column(server, "replay").await;
     let sql = database.sql();
     let events: u64 = small_unless_soak(3_000, 150_000);
-    // Store the payloads uncompressed, because their repeated character would compress to almost nothing.
+    // Store the payloads uncompressed, because their repeated character would compress to almost
+    // nothing.
     sql.run("ALTER TABLE outbox ALTER COLUMN payload SET STORAGE EXTERNAL").await;
     for first in (1..=events).step_by(1000) {
         let last = (first + 999).min(events);
@@ -38,8 +40,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     }
 
     let topics = Topics::new(&kafka_brokers(), "replay");
-    // With LogAppendTime, a record's timestamp is its arrival at the broker, from which the test computes latencies.
-    // The topic has three partitions and one replica.
+    // With LogAppendTime, a record's timestamp is its arrival at the broker, from which the test
+    // computes latencies. The topic has three partitions and one replica.
     topics.create("order", 3, 1, &[("message.timestamp.type", "LogAppendTime")]).await;
     let settings = Settings::new(&database, &topics);
     // `init` records the existing rows as processed, so only the resend sends them.
@@ -58,7 +60,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
 
     resend(&settings, &["--all", "--no-wait"]);
     while !is_resend_done(&database).await {
-        // Summarize the records in small batches. `take` removes them from the reader, so each count starts from zero.
+        // Summarize the records in small batches. `take` removes them from the reader, so each
+        // count starts from zero.
         reader.read_until("more records", |records| records.len() > 100);
         summary.add_records(reader.take());
     }
@@ -73,7 +76,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     }
 
     let peak = relay.peak_memory();
-    // The JSON in `resend` has the times at which the resend was requested and ended. The slot is named after the database.
+    // The JSON in `resend` has the times at which the resend was requested and ended. The slot is
+    // named after the database.
     let duration_query =
         "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
                 FROM pgoutbox.relay WHERE slot = current_database()";
@@ -91,8 +95,9 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     }
 }
 
-/// Commits live events, numbered from `n + 1`, until `writing` is cleared. Returns the number of the last one.
-/// The payload's member `at` is the time of the insert, in milliseconds since the Unix epoch.
+/// Commits live events, numbered from `n + 1`, until `writing` is cleared. Returns the number of
+/// the last one. The payload's member `at` is the time of the insert, in milliseconds since the
+/// Unix epoch.
 async fn write_live_events(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
     while writing.load(Ordering::Relaxed) {
         n += 1;
@@ -109,7 +114,8 @@ async fn write_live_events(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u6
 /// A summary of the records that the test has read, which are too large to keep in memory.
 #[derive(Default)]
 struct RecordSummary {
-    /// For each record key, the highest event number, and the event number of the record that was read last.
+    /// For each record key, the highest event number, and the event number of the record that was
+    /// read last.
     newest_and_last_by_key: HashMap<String, (u64, u64)>,
     /// The highest event number of any key.
     newest_event: u64,

@@ -1,12 +1,16 @@
-//! Tests the plan that `pgoutbox resend` prints, and its exit code and output when it omits events or is misused.
+//! Tests the plan that `pgoutbox resend` prints, and its exit code and output when it omits events
+//! or is misused.
 //!
-//! The command exits with 1 if it can resend nothing, or with `--strict` if it omits anything. Without arguments, it
-//! reports on the last resend. A *redirect*, such as `--to-topic`, sends the events to another destination.
+//! The command exits with 1 if it can resend nothing, or with `--strict` if it omits anything.
+//! Without arguments, it reports on the last resend. A *redirect*, such as `--to-topic`, sends the
+//! events to another destination.
 //!
-//! The `Fixture` is an initialized outbox with the Kafka topics `order` and `payment`. Its `insert_events` takes an aggregate
-//! type, a key and event numbers. `assert_resend_exits` takes the arguments, the exit code and texts that must be printed.
+//! The `Fixture` is an initialized outbox with the Kafka topics `order` and `payment`. Its
+//! `insert_events` takes an aggregate type, a key and event numbers. `assert_resend_exits` takes
+//! the arguments, the exit code and texts that must be printed.
 //!
-//! The relay is named `orders`. An event's number is the member `n` of its payload, and `wait_parked` takes such numbers.
+//! The relay is named `orders`. An event's number is the member `n` of its payload, and
+//! `wait_parked` takes such numbers.
 
 use serde_json::json;
 
@@ -94,7 +98,8 @@ async fn a_key_with_parked_events_is_reported_as_omitted(server: Server) {
     fixture.database.sql().run(oversized).await;
     fixture.database.wait_parked([5]).await;
 
-    // Key `a` has the events 1, 2 and the parked 5, so all three are omitted. Only the two events of key `b` can be resent.
+    // Key `a` has the events 1, 2 and the parked 5, so all three are omitted. Only the two events
+    // of key `b` can be resent.
     let omitted = "3 events whose key has parked events";
     for arguments in ["--key a --dry-run", "--key a", "--key a --no-wait"] {
         let expected = ["resend      0 events", omitted, "`pgoutbox parked list"];
@@ -113,12 +118,14 @@ async fn a_key_with_parked_events_is_reported_as_omitted(server: Server) {
         1,
         &["2 of 5 events", "1 key had parked"],
     );
-    // Without arguments, the command reports on the resend above. Without `--strict`, its omissions are no failure.
+    // Without arguments, the command reports on the resend above. Without `--strict`, its omissions
+    // are no failure.
     assert_resend_exits(&fixture.settings, "", 0, &["2 of 5 events"]);
     assert_resend_exits(&fixture.settings, "--key b --strict", 0, &["2 of 2 events"]);
 }
 
-/// The plan cannot foresee the rejections, so the exit code must follow from the result of the resend.
+/// The plan cannot foresee the rejections, so the exit code must follow from the result of the
+/// resend.
 async fn a_resend_fails_if_the_broker_rejects_every_event(server: Server) {
     let fixture = Fixture::new(server, "rejected").await;
     // The topic has one partition and one replica.
@@ -191,7 +198,8 @@ async fn a_database_url_and_an_invalid_time_are_explained(server: Server) {
     let fixture = Fixture::new(server, "misuse").await;
     fixture.insert_events("order", "a", 1..=1).await;
 
-    // For `resend`, `--url` is the relay's HTTP endpoint. A database URL must be ignored with a hint that omits its password.
+    // For `resend`, `--url` is the relay's HTTP endpoint. A database URL must be ignored with a
+    // hint that omits its password.
     let arguments = "--all --dry-run --url postgres://me:hunter2@127.0.0.1/staging";
     let output = assert_resend_exits(&fixture.settings, arguments, 0, &["is ignored", "`-c FILE`"]);
     assert!(!output.contains("hunter2"), "{output}");

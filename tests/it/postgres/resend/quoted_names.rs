@@ -1,6 +1,8 @@
-//! Tests that `pgoutbox resend` handles table and column names that need quoting, and keys of unusual types.
+//! Tests that `pgoutbox resend` handles table and column names that need quoting, and keys of
+//! unusual types.
 //!
-//! `resend` runs that command, and waits until it has succeeded. The relay adds `RESENT_HEADER` only to resent records.
+//! `resend` runs that command, and waits until it has succeeded. The relay adds `RESENT_HEADER`
+//! only to resent records.
 
 use serde_json::json;
 
@@ -54,7 +56,8 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     // The three tables have 3, 2 and 2 rows.
     let originals = reader.read_count(7).to_vec();
 
-    // This runs a resend, and returns the sorted payloads that it has sent. Boolean payloads appear as `t` and `f`.
+    // This runs a resend, and returns the sorted payloads that it has sent. Boolean payloads appear
+    // as `t` and `f`.
     let mut resent_payloads = |arguments: &[&str]| {
         let seen = reader.read_to_end().len();
         resend(&settings, arguments);
@@ -73,13 +76,16 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     assert_eq!(resent_payloads(&["--id", "7"]), ["{\"n\": 1}", "{\"n\": 2}"]);
     // The ordering key of `billing.outbox` has two columns, whose values are joined with a slash.
     assert_eq!(resent_payloads(&["--key", "true/k"]), ["bill", "paid"]);
-    // `--key` also matches the aggregate ID. Aggregate 13 has the last event of its ordering key, so no other event follows.
+    // `--key` also matches the aggregate ID. Aggregate 13 has the last event of its ordering key,
+    // so no other event follows.
     assert_eq!(resent_payloads(&["--aggregate-type", "Customer Account", "--key", "13"]), ["paid"]);
-    // This selects the first row of `public.outbox`. Rows with a NULL key have no order, so the second row is not resent with it.
+    // This selects the first row of `public.outbox`. Rows with a NULL key have no order, so the
+    // second row is not resent with it.
     assert_eq!(resent_payloads(&["--id", &id(1), "--aggregate-type", "order"]), ["t"]);
 }
 
-/// Asserts that a resent record equals its original except for `RESENT_HEADER`, and returns its payload.
+/// Asserts that a resent record equals its original except for `RESENT_HEADER`, and returns its
+/// payload.
 fn assert_matches_original(record: &Record, originals: &[Record]) -> String {
     let text = record.text().to_owned();
     let original = originals.iter().find(|it| it.text() == text).expect("a first record");

@@ -1,10 +1,11 @@
 //! Tests the options that *redirect* a resend to another destination.
 //!
-//! Their *old names*, such as `--topic` for `--to-topic`, are easily mistaken for filters. The command therefore warns if
-//! an old name would mix events into the regular destination of other events. On a terminal, it then counts down before
-//! it requests the resend.
+//! Their *old names*, such as `--topic` for `--to-topic`, are easily mistaken for filters. The
+//! command therefore warns if an old name would mix events into the regular destination of other
+//! events. On a terminal, it then counts down before it requests the resend.
 //!
-//! `assert_resend_exits` takes the command's arguments, its exit code and texts that it must print, and returns its output.
+//! `assert_resend_exits` takes the command's arguments, its exit code and texts that it must print,
+//! and returns its output.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -38,7 +39,8 @@ async fn an_old_name_warns_and_still_redirects_without_a_terminal(server: Server
 
     let plan = format!("2 events to `{orders}` instead of `{payments}`");
     let warning = format!("redirects 2 events from `{payments}` into `{orders}`");
-    // Only the two payments change their topic, but all three events are resent. The warning suggests the filter and the new name.
+    // Only the two payments change their topic, but all three events are resent. The warning
+    // suggests the filter and the new name.
     let expected = [plan.as_str(), &warning, "--aggregate-type", "`--to-topic`", "3 of 3 events"];
     let output =
         assert_resend_exits(&fixture.settings, &format!("--all --topic {orders}"), 0, &expected);
@@ -60,7 +62,8 @@ async fn only_an_old_name_that_mixes_destinations_warns(server: Server) {
         assert!(warns(&format!("--aggregate-type payment --{name} {orders}")), "{name}");
         assert!(!warns(&format!("--all --to-{name} {orders}")), "{name}");
     }
-    // Nothing is mixed if the orders go to their own topic, or if all events go to a topic to which none is regularly routed.
+    // Nothing is mixed if the orders go to their own topic, or if all events go to a topic to which
+    // none is regularly routed.
     assert!(!warns(&format!("--aggregate-type order --topic {orders}")));
     assert!(!warns("--all --topic rebuild"));
 }
@@ -103,8 +106,9 @@ async fn ctrl_c_in_the_countdown_requests_nothing_and_yes_skips_it(server: Serve
     }
 }
 
-/// The countdown must end without a key press, because a script on a pseudo-terminal would never provide one. The progress display
-/// then clears the screen, so it must repeat the plan, which says how many events go to which topic.
+/// The countdown must end without a key press, because a script on a pseudo-terminal would never
+/// provide one. The progress display then clears the screen, so it must repeat the plan, which says
+/// how many events go to which topic.
 async fn the_resend_is_requested_when_the_countdown_ends(server: Server) {
     let fixture = orders_and_payments(server, "waits").await;
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -116,8 +120,8 @@ async fn the_resend_is_requested_when_the_countdown_ends(server: Server) {
     assert!(last_screen.contains("2 events to"), "{screen}");
 }
 
-/// Creates an initialized outbox with one order and two payments, which are routed to separate topics. `name_hint` becomes part of
-/// the names of the database and the topics.
+/// Creates an initialized outbox with one order and two payments, which are routed to separate
+/// topics. `name_hint` becomes part of the names of the database and the topics.
 async fn orders_and_payments(server: Server, name_hint: &str) -> Fixture {
     let fixture = Fixture::new(server, name_hint).await;
     // The arguments are the aggregate type, the key and the numbers of the events.
@@ -145,10 +149,12 @@ impl Terminal {
     fn resend(settings: &Settings, arguments: &str) -> Self {
         let config = NamedTempFile::new().unwrap();
         std::fs::write(config.path(), settings.text()).unwrap();
-        // Restore the default action of SIGINT. A test suite in the background ignores it, and its children inherit that.
+        // Restore the default action of SIGINT. A test suite in the background ignores it, and its
+        // children inherit that.
         let line =
             format!(r#"exec env --default-signal=INT "$PROGRAM" resend -c "$CONFIG" {arguments}"#);
-        // With `-qec`, `script` runs the command line quietly and returns its exit code. The transcript goes to `/dev/null`.
+        // With `-qec`, `script` runs the command line quietly and returns its exit code. The
+        // transcript goes to `/dev/null`.
         let script = Command::new("script")
             .args(["-qec", &line, "/dev/null"])
             .env("PROGRAM", &settings.program)

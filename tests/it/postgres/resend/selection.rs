@@ -1,11 +1,13 @@
 //! Tests which events the options of `pgoutbox resend` select, and to which topic those events go.
 //!
-//! Event `n` has the payload `{"n": n}`, and is inserted with an aggregate type, which selects its topic, and a key.
-//! A `Fixture` is an initialized, empty outbox with the topics `order` and `payment`, of three partitions each. A record's
-//! timestamp is its row's creation time. `Reader::read_count` waits until that many records have arrived in total.
+//! Event `n` has the payload `{"n": n}`, and is inserted with an aggregate type, which selects its
+//! topic, and a key. A `Fixture` is an initialized, empty outbox with the topics `order` and
+//! `payment`, of three partitions each. A record's timestamp is its row's creation time.
+//! `Reader::read_count` waits until that many records have arrived in total.
 //!
-//! `resend` runs the command, which must succeed, and returns its output. `try_resend` returns the output of a failure as an `Err`.
-//! The string passed to `Fixture::new` only becomes part of the names of the database and the topics.
+//! `resend` runs the command, which must succeed, and returns its output. `try_resend` returns the
+//! output of a failure as an `Err`. The string passed to `Fixture::new` only becomes part of the
+//! names of the database and the topics.
 
 use super::{Fixture, RESENT_HEADER, resend, try_resend, wait_resend_done};
 use crate::postgres::polling::PolledOutbox;
@@ -23,7 +25,8 @@ on_postgres!(
     a_polling_relay_resends_events
 );
 
-/// Returns the numbers of the resent events in `topic`. Their order is meaningful only within one partition or key.
+/// Returns the numbers of the resent events in `topic`. Their order is meaningful only within one
+/// partition or key.
 fn resent_numbers(reader: &mut Reader, topic: &str) -> Vec<u32> {
     let is_resent =
         |record: &&Record| record.topic == topic && record.header(RESENT_HEADER).is_some();
@@ -74,7 +77,8 @@ async fn another_key_with_the_same_ids_is_not_resent(server: Server) {
     assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [1, 2]);
 }
 
-/// `--only` omits the later events of the key, so compaction would keep the old event as the key's newest.
+/// `--only` omits the later events of the key, so compaction would keep the old event as the key's
+/// newest.
 async fn the_only_option_is_refused_for_a_compacted_topic(server: Server) {
     let fixture = Fixture::new(server, "alone").await;
     fixture.topics.configure("payment", &[("cleanup.policy", "compact")]).await;
@@ -102,7 +106,8 @@ async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     let fixture = Fixture::new(server, "time").await;
     fixture.topics.create("rebuild", /* partitions */ 1, /* replicas */ 1, /* config */ &[]).await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    // Event `n` is created at `n` o'clock UTC. Each has its own key, because a resend includes a key's later events.
+    // Event `n` is created at `n` o'clock UTC. Each has its own key, because a resend includes a
+    // key's later events.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                   SELECT 'order', n, 'happened', jsonb_build_object('n', n),
                          '2026-01-01 00:00+00'::timestamptz + n * interval '1 hour'
@@ -145,8 +150,8 @@ async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server)
     assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [1, 2, 3]);
 }
 
-/// A slow resend of 100 keys with ten events each is canceled after its first record. Each key must be resent either
-/// completely or not at all.
+/// A slow resend of 100 keys with ten events each is canceled after its first record. Each key must
+/// be resent either completely or not at all.
 async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
     let fixture = Fixture::new(server, "cancel").await;
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -175,7 +180,8 @@ async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
 }
 
 async fn a_polling_relay_resends_events(server: Server) {
-    // This is an initialized outbox with the topic `order`, and the settings of a relay that polls it.
+    // This is an initialized outbox with the topic `order`, and the settings of a relay that polls
+    // it.
     let PolledOutbox { database, topics, settings } = PolledOutbox::create(server, "polled").await;
     let _relay = Relay::streaming(&settings).await;
     for n in 1..=3 {
@@ -190,7 +196,8 @@ async fn a_polling_relay_resends_events(server: Server) {
     assert_eq!((resent.text(), resent.timestamp), (original.text(), original.timestamp));
 }
 
-/// Event 5 is too large for the topic and is parked, so the resend skips its key `a`, and sends only the events of key `b`.
+/// Event 5 is too large for the topic and is parked, so the resend skips its key `a`, and sends
+/// only the events of key `b`.
 async fn a_key_with_parked_events_is_left_out(server: Server) {
     let fixture = Fixture::new(server, "parked").await;
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -203,7 +210,8 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     let insert_oversized = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                VALUES ('order', 'a', 'happened', jsonb_build_object('n', 5, 'p', repeat('p', 3000)))";
     fixture.database.sql().run(insert_oversized).await;
-    // This retries until the closure returns `Ok`. An `Err` holds the progress so far, which must keep changing.
+    // This retries until the closure returns `Ok`. An `Err` holds the progress so far, which must
+    // keep changing.
     wait_while_progressing("an event to be parked", async || {
         let parked = list_parked(&fixture.settings, &[]).len();
         if parked == 1 { Ok(()) } else { Err(parked) }
@@ -215,8 +223,9 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [3, 4]);
 }
 
-/// Event 5 is nine days old, and is delivered normally. The topic is then limited to records of the last day (86,400,000 ms), so it
-/// rejects that event during the resend. The command must name the event, and resend the other eight.
+/// Event 5 is nine days old, and is delivered normally. The topic is then limited to records of the
+/// last day (86,400,000 ms), so it rejects that event during the resend. The command must name the
+/// event, and resend the other eight.
 async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
     let fixture = Fixture::new(server, "untimely").await;
     let _relay = Relay::streaming(&fixture.settings).await;

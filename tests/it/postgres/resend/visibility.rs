@@ -1,13 +1,15 @@
-//! Tests that a resend waits until queries see every transaction whose events may have been delivered, and for no others.
+//! Tests that a resend waits until queries see every transaction whose events may have been
+//! delivered, and for no others.
 //!
-//! The slot delivers a commit that is still waiting for a synchronous standby, although queries cannot see its rows yet.
-//! A resend that read the table at that time would miss the newest event, so consumers would receive an older event of the key last.
+//! The slot delivers a commit that is still waiting for a synchronous standby, although queries
+//! cannot see its rows yet. A resend that read the table at that time would miss the newest event,
+//! so consumers would receive an older event of the key last.
 //!
-//! The relay prints its events, and `wait_printed(n)` returns them once there are `n`. `resend` runs `pgoutbox resend`,
-//! and `with_short_waits` shortens the relay's waits between retries.
+//! The relay prints its events, and `wait_printed(n)` returns them once there are `n`. `resend`
+//! runs `pgoutbox resend`, and `with_short_waits` shortens the relay's waits between retries.
 //!
-//! A resend orders rows by the column `seq`, which each test adds to the outbox. `wait_resend_done` waits until the resend has
-//! ended.
+//! A resend orders rows by the column `seq`, which each test adds to the outbox. `wait_resend_done`
+//! waits until the resend has ended.
 
 use serde_json::Value;
 
@@ -23,7 +25,8 @@ on_each_postgres!(a_resend_after_a_restart_waits_for_a_commit_that_was_delivered
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                       VALUES ('order', 'a', 'placed', '{}')";
 
-/// The rows of a restored dump have the transaction IDs of another server. A resend must not wait for those transactions.
+/// The rows of a restored dump have the transaction IDs of another server. A resend must not wait
+/// for those transactions.
 async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
     let database = Database::create(server, "future").await;
     database.create_outbox().await;
@@ -33,7 +36,8 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
     sql.run(INSERT).await;
     // Give the row a transaction ID that this server will not reach during the test.
     sql.run("UPDATE outbox SET xid = (xid::text::bigint + 100000000)::text::xid8").await;
-    // The relay polls the table, and `--existing send` makes it deliver the row that was written before `init`.
+    // The relay polls the table, and `--existing send` makes it deliver the row that was written
+    // before `init`.
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
     let arguments = ["--existing", "send", "--url", &database.admin_url()];
     let init = Relay::command(&settings, "init", &arguments);
@@ -69,7 +73,8 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     wait_resend_done(&database).await;
     assert_eq!(relay.printed().len(), originals.len(), "rows were resent without the newest one");
 
-    // Without a synchronous standby, the waiting commit completes. A resend then repeats every event, in the original order.
+    // Without a synchronous standby, the waiting commit completes. A resend then repeats every
+    // event, in the original order.
     sql.alter_system("synchronous_standby_names", "").await;
     resend(&settings, &["--all"]);
     let printed = relay.wait_printed(2 * originals.len()).await;
@@ -89,7 +94,8 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     let visible_rows = write_until_a_commit_waits(&database).await;
     // The relay also delivers the one row whose commit is waiting.
     let originals = first.wait_printed(visible_rows + 1).await;
-    // Wait until the slot has passed the waiting commit, so that the second relay never sees that commit in its stream.
+    // Wait until the slot has passed the waiting commit, so that the second relay never sees that
+    // commit in its stream.
     database.wait_confirmed(database.wal_end().await).await;
     assert!(first.terminate().await.success());
 
@@ -106,7 +112,8 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     assert_eq!(ids(&second.wait_printed(originals.len()).await), ids(&originals));
 }
 
-/// Waits until the resend's stored progress gives the synchronous standby as its reason for waiting.
+/// Waits until the resend's stored progress gives the synchronous standby as its reason for
+/// waiting.
 async fn wait_until_resend_reports_the_standby(database: &Database) {
     let query = "SELECT max(resend->>'waits') FROM pgoutbox.relay";
     wait_until("the resend to report its wait", async || {
@@ -116,8 +123,8 @@ async fn wait_until_resend_reports_the_standby(database: &Database) {
     .await;
 }
 
-/// Configures a synchronous standby that does not exist, and inserts rows until that takes effect and a commit blocks.
-/// Returns the number of visible rows, which excludes the blocked one.
+/// Configures a synchronous standby that does not exist, and inserts rows until that takes effect
+/// and a commit blocks. Returns the number of visible rows, which excludes the blocked one.
 async fn write_until_a_commit_waits(database: &Database) -> usize {
     let sql = database.sql();
     let writer = database.connect().await;

@@ -1,4 +1,5 @@
-//! Tests that scheduled events follow a migration of the outbox's columns, and what `status` says about that migration.
+//! Tests that scheduled events follow a migration of the outbox's columns, and what `status` says
+//! about that migration.
 
 use serde_json::{Value, json};
 
@@ -17,7 +18,8 @@ on_postgres!(
     a_reused_column_name_does_not_receive_scheduled_values
 );
 
-/// The creation time and the status have no default, so a move fails unless the relay recognizes both columns.
+/// The creation time and the status have no default, so a move fails unless the relay recognizes
+/// both columns.
 const OUTBOX_WITH_STATUS: &str = "CREATE TABLE outbox (
     id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb,
     created_at timestamptz NOT NULL, status text NOT NULL, seq bigserial)";
@@ -206,7 +208,8 @@ async fn genuine_nulls_do_not_stop_the_schedule(server: Server) {
         .await;
     // This notices the migration.
     fixture.init().unwrap();
-    // The row is newer than the replaced key, no event depends on `unused`, and `event_type` is new in both tables.
+    // The row is newer than the replaced key, no event depends on `unused`, and `event_type` is new
+    // in both tables.
     for statement in [
         format!(
             "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, deliver_at) VALUES ('order', now())"

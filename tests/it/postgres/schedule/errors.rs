@@ -1,11 +1,14 @@
-//! Tests scheduled rows that the relay cannot move from the schedule table to the outbox. They must be kept and reported.
+//! Tests scheduled rows that the relay cannot move from the schedule table to the outbox. They must
+//! be kept and reported.
 //!
-//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
-//! overdue. `add_events` takes comma-separated types and the delay, and uses the key `k`. `wait_for_event_types` waits
-//! until the relay has printed the given number of events, and returns their types.
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if
+//! it is already overdue. `add_events` takes comma-separated types and the delay, and uses the key
+//! `k`. `wait_for_event_types` waits until the relay has printed the given number of events, and
+//! returns their types.
 //!
-//! The fixture has an initialized outbox with its schedule table, and the settings of a relay that prints its events. `run_command`
-//! returns a command's output, or its error text. `check` runs `pgoutbox check`, and returns its findings.
+//! The fixture has an initialized outbox with its schedule table, and the settings of a relay that
+//! prints its events. `run_command` returns a command's output, or its error text. `check` runs
+//! `pgoutbox check`, and returns its findings.
 
 use serde_json::json;
 
@@ -22,9 +25,9 @@ on_postgres!(
     the_fix_for_a_replaced_enum_works
 );
 
-/// Makes the outbox reject three event types: `checked` by a check constraint, `unknown` by a deferred foreign key, and `discarded`
-/// by a trigger that returns NULL. The trigger names `kinds` without a schema, so it also tests that the relay moves rows under the
-/// default `search_path`.
+/// Makes the outbox reject three event types: `checked` by a check constraint, `unknown` by a
+/// deferred foreign key, and `discarded` by a trigger that returns NULL. The trigger names `kinds`
+/// without a schema, so it also tests that the relay moves rows under the default `search_path`.
 const REJECT_THREE_TYPES_SQL: &str = "
     CREATE TABLE kinds (name text PRIMARY KEY);
     INSERT INTO kinds VALUES ('a'), ('b'), ('checked'), ('discarded');
@@ -48,8 +51,9 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
     })
     .await;
 
-    // The stored errors start with the SQLSTATEs check_violation, foreign_key_violation and raise_exception.
-    // The relay raises the last one itself, when it finds that a trigger has discarded the row.
+    // The stored errors start with the SQLSTATEs check_violation, foreign_key_violation and
+    // raise_exception. The relay raises the last one itself, when it finds that a trigger has
+    // discarded the row.
     assert_eq!(
         fixture
             .query_value(&format!(
@@ -81,7 +85,8 @@ async fn a_missing_partition_is_retried(server: Server) {
                      PARTITION BY LIST (event_type);
                  CREATE TABLE b PARTITION OF outbox FOR VALUES IN ('b')";
     let fixture = Fixture::with_setup_sql(server, table, |settings| settings).await;
-    // These 120 rows have no partition. They take several batches, because a batch records at most 50 failures and retries 25 rows.
+    // These 120 rows have no partition. They take several batches, because a batch records at most
+    // 50 failures and retries 25 rows.
     fixture.run_sql(&format!("INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', n, 'a', now() FROM generate_series(1, 120) AS n")).await;
     fixture.add_events("b", "0").await;
     let mut relay = Relay::start(&fixture.settings);
@@ -95,8 +100,9 @@ async fn a_missing_partition_is_retried(server: Server) {
 
 async fn a_row_that_cannot_be_deleted_does_not_enter_the_outbox(server: Server) {
     let fixture = Fixture::initialized(server).await;
-    // `keep` suppresses the deletion of the row `kept`, because NEW is NULL in a DELETE trigger. `cancel` deletes the
-    // scheduled row of each event that enters the outbox, which must not count as an error.
+    // `keep` suppresses the deletion of the row `kept`, because NEW is NULL in a DELETE trigger.
+    // `cancel` deletes the scheduled row of each event that enters the outbox, which must not
+    // count as an error.
     fixture.run_sql(&format!(
         "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
          CREATE TRIGGER keep BEFORE DELETE ON {SCHEDULE_TABLE} FOR EACH ROW WHEN (OLD.event_type = 'kept') EXECUTE FUNCTION keep();
@@ -122,7 +128,8 @@ async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
     fixture.add_events("hidden", "0").await;
     assert!(fixture.run_command("wait", &[]).unwrap_err().contains("row-level security"));
     assert!(fixture.run_command("trace", &["--key", "k"]).unwrap().contains("delivered"));
-    // The key `other` has no event in the outbox. It might have one in the unreadable schedule table, so `trace` must fail.
+    // The key `other` has no event in the outbox. It might have one in the unreadable schedule
+    // table, so `trace` must fail.
     assert!(
         fixture.run_command("trace", &["--key", "other"]).unwrap_err().contains(SCHEDULE_TABLE)
     );
@@ -146,8 +153,9 @@ async fn the_fix_for_a_replaced_enum_works(server: Server) {
 async fn moving_stops_while_the_columns_differ(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.add_events("a", "-1 hour").await;
-    // A row is overdue from the later of its due time and its creation, so backdate the creation too. Then give `payload` another
-    // type than in the outbox, which stops the moves. The outbox's additional column `harmless` must not stop them.
+    // A row is overdue from the later of its due time and its creation, so backdate the creation
+    // too. Then give `payload` another type than in the outbox, which stops the moves. The
+    // outbox's additional column `harmless` must not stop them.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {SCHEDULE_TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;

@@ -1,12 +1,13 @@
-//! Tests scheduled events during a database migration by logical replication, and on a managed service whose administrator
-//! is not a superuser.
+//! Tests scheduled events during a database migration by logical replication, and on a managed
+//! service whose administrator is not a superuser.
 //!
-//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
-//! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if
+//! it is already overdue. `add_events` takes comma-separated types and uses the key `k`.
 //!
-//! The fixture has a database and the settings of a relay that prints its events. Its `init` creates the outbox and the schedule
-//! table. `wait_for_event_types` waits for the given total number of events, and returns their types. `check` runs `pgoutbox check`.
-//! The string passed to `wait_status` or `wait_until` only labels the wait in a timeout's message.
+//! The fixture has a database and the settings of a relay that prints its events. Its `init`
+//! creates the outbox and the schedule table. `wait_for_event_types` waits for the given total
+//! number of events, and returns their types. `check` runs `pgoutbox check`. The string passed to
+//! `wait_status` or `wait_until` only labels the wait in a timeout's message.
 
 use serde_json::json;
 
@@ -17,7 +18,8 @@ use crate::support::{PrivatePostgres, Relay, Server, Settings, wait_until};
 on_each_postgres!(a_whole_life_cycle_needs_no_superuser);
 on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 
-/// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to the publisher's relay.
+/// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to
+/// the publisher's relay.
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, /* settings */ &[]).await;
     let publisher = Fixture::uninitialized_on(&cluster).await;
@@ -35,7 +37,8 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     subscriber.wait_for_scheduled_row("event_type = 'due'").await;
 
     let mut relay = Relay::start(&subscriber.settings);
-    // The relay's log and its status must both name the subscription that keeps it from moving the due rows.
+    // The relay's log and its status must both name the subscription that keeps it from moving the
+    // due rows.
     relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
     relay
         .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
@@ -50,8 +53,9 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     subscriber.run_sql("DROP SUBSCRIPTION move").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
 
-    // Logical replication does not copy sequences, so that of the schedule table's column `schedule_id` is behind the copied rows.
-    // `check` warns about it, and `init` advances it. `check` gets another HTTP port, because the running relay has the configured one.
+    // Logical replication does not copy sequences, so that of the schedule table's column
+    // `schedule_id` is behind the copied rows. `check` warns about it, and `init` advances it.
+    // `check` gets another HTTP port, because the running relay has the configured one.
     let findings = check(&subscriber.settings.clone().with_free_http_port()).await;
     assert!(findings.expect_finding_and_get_fix("warning", &["`schedule_id`"]).contains("setval"));
     assert!(subscriber.init().unwrap().contains("advanced"));
@@ -59,8 +63,8 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     assert_eq!(wait_for_event_types(&mut relay, 4).await, ["due", "a", "b", "c"]);
 }
 
-/// Runs `init`, schema migrations, `recover`, `reshard` and `drop`. The role `app` owns the outbox, and `admin` has the
-/// privileges that a managed service grants.
+/// Runs `init`, schema migrations, `recover`, `reshard` and `drop`. The role `app` owns the outbox,
+/// and `admin` has the privileges that a managed service grants.
 async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
     let mut fixture = Fixture::uninitialized_on(&cluster).await;
@@ -71,7 +75,8 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     ))
     .await;
     let url = cluster.cluster().url_for_role("admin", /* password */ "admin", &name);
-    // This runs a command as the role `admin`, asserts that it succeeds without a warning, and returns its output.
+    // This runs a command as the role `admin`, asserts that it succeeds without a warning, and
+    // returns its output.
     let as_admin = |settings: &Settings, command: &str, arguments: &[&str]| {
         let output = Relay::command(settings, command, &[arguments, &["--url", &url]].concat());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -100,7 +105,8 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         "t"
     );
 
-    // The application can alter both tables, although it may not create objects in the relay's schema.
+    // The application can alter both tables, although it may not create objects in the relay's
+    // schema.
     let migration = |column: &str| {
         format!(
             "SET ROLE app; ALTER TABLE outbox ADD {column} text; ALTER TABLE {SCHEDULE_TABLE} ADD {column} text; RESET ROLE"
@@ -112,8 +118,8 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         "f"
     );
 
-    // Make the administrator the schedule table's owner, as earlier releases did. `check` reports that, and `init`
-    // repairs it.
+    // Make the administrator the schedule table's owner, as earlier releases did. `check` reports
+    // that, and `init` repairs it.
     fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} OWNER TO admin")).await;
     assert!(
         check(&fixture.settings)

@@ -1,13 +1,16 @@
-//! Tests that a scheduled row which cannot be moved to the outbox yet delays the later rows of its key, and no others.
+//! Tests that a scheduled row which cannot be moved to the outbox yet delays the later rows of its
+//! key, and no others.
 //!
-//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
-//! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if
+//! it is already overdue. `add_events` takes comma-separated types and uses the key `k`.
 //! A `follower` is a later event of the delayed key, and `free` is an event of an unaffected key.
 //!
-//! The fixture is a database with an outbox and its schedule table, and the settings of a relay that prints its events.
-//! `add_events_for_key` takes the key first. `wait_for_event_types` waits for a number of events, and returns their types.
+//! The fixture is a database with an outbox and its schedule table, and the settings of a relay
+//! that prints its events. `add_events_for_key` takes the key first. `wait_for_event_types` waits
+//! for a number of events, and returns their types.
 //!
-//! Tests that keep a transaction open use a private server, because that transaction would delay the slot creation of other tests.
+//! Tests that keep a transaction open use a private server, because that transaction would delay
+//! the slot creation of other tests.
 
 use serde_json::json;
 
@@ -23,14 +26,16 @@ on_postgres!(
 );
 on_each_postgres!(a_mass_cancellation_delays_only_its_keys);
 
-/// The outbox has a foreign key to the aggregate's row, so the application's lock on that row blocks the move.
+/// The outbox has a foreign key to the aggregate's row, so the application's lock on that row
+/// blocks the move.
 async fn a_locked_aggregate_keeps_its_order(server: Server) {
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
     fixture.run_sql("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
-    // The events 1 to 40 became due 100 ms apart. The longer a row is overdue, the longer the relay waits before retrying it.
-    // A relay that ignored the key's order would therefore move the newer rows first.
+    // The events 1 to 40 became due 100 ms apart. The longer a row is overdue, the longer the relay
+    // waits before retrying it. A relay that ignored the key's order would therefore move the
+    // newer rows first.
     fixture.run_sql(&format!(
         "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at, schedule_created_at)
          SELECT 'order', 'k', n, at, at FROM generate_series(1, 40) AS n, LATERAL (SELECT now() - (40 - n) * interval '100 ms' AS at) AS due"
@@ -61,8 +66,9 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     fixture.add_events_for_key("conflicting", &["conflicting"; 100].join(","), "0").await;
     fixture.add_events_for_key("free", "free", "0").await;
 
-    // The open transaction locks the row `held`, and inserts outbox rows with the IDs of the `conflicting` rows.
-    // Moving a `conflicting` row therefore blocks on the outbox's primary key.
+    // The open transaction locks the row `held`, and inserts outbox rows with the IDs of the
+    // `conflicting` rows. Moving a `conflicting` row therefore blocks on the outbox's primary
+    // key.
     let application = fixture.database.connect().await;
     application.run(&format!(
         "BEGIN; DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'held';
@@ -79,8 +85,9 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
 }
 
-/// The first row of key `k` is waiting for a retry. Five rows of other keys, which are due between that row and its follower, then
-/// fail. The relay's next scan of the schedule resumes after the first row of `k`, but the follower must still wait for that row.
+/// The first row of key `k` is waiting for a retry. Five rows of other keys, which are due between
+/// that row and its follower, then fail. The relay's next scan of the schedule resumes after the
+/// first row of `k`, but the follower must still wait for that row.
 async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.run_sql(
@@ -92,7 +99,8 @@ async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) 
     for key in 0..5 {
         fixture.add_events_for_key(&key.to_string(), "locked", "-50 s").await;
     }
-    // Make the row of key `k` look as if it had failed with lock_not_available (55P03), and is never due for its retry.
+    // Make the row of key `k` look as if it had failed with lock_not_available (55P03), and is
+    // never due for its retry.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
     fixture.add_events("follower", "-40 s").await;
 
@@ -103,9 +111,9 @@ async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) 
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
 }
 
-/// The relay limits both the rows that one scan of the schedule visits (20,000), and its list of keys with a locked row (512 KiB).
-/// An uncommitted deletion locks enough rows to exceed both limits. The relay must still reach `free`, and keep `follower` behind
-/// `held`.
+/// The relay limits both the rows that one scan of the schedule visits (20,000), and its list of
+/// keys with a locked row (512 KiB). An uncommitted deletion locks enough rows to exceed both
+/// limits. The relay must still reach `free`, and keep `follower` behind `held`.
 async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
@@ -155,8 +163,8 @@ async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
     .await;
 }
 
-/// Removing the table `other` from the publication, which is named after the database, halts the relay. The scheduled events of
-/// `outbox` must still be moved and delivered.
+/// Removing the table `other` from the publication, which is named after the database, halts the
+/// relay. The scheduled events of `outbox` must still be moved and delivered.
 async fn an_unpublished_table_does_not_stop_the_schedule(server: Server) {
     let tables = json!([{"table": "public.outbox", "schedule": true}, {"table": "public.other"}]);
     let fixture =

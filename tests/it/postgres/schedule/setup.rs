@@ -1,12 +1,15 @@
-//! Tests how `pgoutbox init` and its printed migrations create the schedule table, which holds events until they are due.
+//! Tests how `pgoutbox init` and its printed migrations create the schedule table, which holds
+//! events until they are due.
 //!
-//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
-//! overdue. `add_events` takes comma-separated types and that delay, so `add_events("a", "0")` schedules an event `a` that is due now.
-//! `fixture.init` and `run_command` return the command's output, or its error text. `wait_for_event_types` waits until
-//! the relay has printed the given number of events, and returns their types.
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if
+//! it is already overdue. `add_events` takes comma-separated types and that delay, so
+//! `add_events("a", "0")` schedules an event `a` that is due now. `fixture.init` and `run_command`
+//! return the command's output, or its error text. `wait_for_event_types` waits until the relay has
+//! printed the given number of events, and returns their types.
 //!
-//! The fixture configures the outbox `public.outbox` with the schedule table `pgoutbox.scheduled_outbox`. Its `init` passes
-//! `--create-table`, and so creates the configured outbox if that is missing.
+//! The fixture configures the outbox `public.outbox` with the schedule table
+//! `pgoutbox.scheduled_outbox`. Its `init` passes `--create-table`, and so creates the configured
+//! outbox if that is missing.
 
 use super::{Fixture, wait_for_event_types};
 use crate::support::{Relay, Server};
@@ -19,7 +22,8 @@ on_postgres!(
 
 async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: Server) {
     let mut fixture = Fixture::uninitialized_with_setup_sql(server, /* setup_sql */ "").await;
-    // The outbox's name has a quote, a format specifier and dollar-quote tags, each of which could break generated SQL.
+    // The outbox's name has a quote, a format specifier and dollar-quote tags, each of which could
+    // break generated SQL.
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.table", r#"public."O'%s $pgoutbox$ $limit$""#)
@@ -28,7 +32,8 @@ async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: 
             serde_json::json!({"table": "scheduled_outbox"}),
         );
     fixture.run_sql(&fixture.run_command("init", &["--print", "--migration"]).unwrap()).await;
-    // The full migration has succeeded. Drop its schedule table, so that the `--schedule-only` migration must create it again.
+    // The full migration has succeeded. Drop its schedule table, so that the `--schedule-only`
+    // migration must create it again.
     fixture.run_sql("DROP SCHEMA pgoutbox CASCADE").await;
     fixture
         .run_sql(
@@ -40,7 +45,8 @@ async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: 
     assert_eq!(wait_for_event_types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }
 
-/// A publication of all tables would include the new schedule table, which could break a subscriber that lacks it.
+/// A publication of all tables would include the new schedule table, which could break a subscriber
+/// that lacks it.
 async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server: Server) {
     let mut fixture = Fixture::uninitialized_with_setup_sql(
         server,
@@ -51,7 +57,8 @@ async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server:
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.schedule", serde_json::json!({"allow_published": true}));
-    // The failed `init` has already created the outbox. With the publication allowed, only row-level security is refused.
+    // The failed `init` has already created the outbox. With the publication allowed, only
+    // row-level security is refused.
     fixture.run_sql("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
     assert!(fixture.init().unwrap_err().contains("row-level security"));
     fixture.run_sql("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
@@ -69,8 +76,9 @@ async fn a_schedule_belongs_to_one_outbox(server: Server) {
     assert!(fixture.init().unwrap().contains("belongs to the outbox `public.outbox`"));
     assert!(fixture.run_command("wait", &[]).unwrap_err().contains("belongs to"));
 
-    // Once `outbox` is renamed, its schedule table has no outbox. With `schedule: true`, `init` only reports that. If the
-    // configuration of `events` names that schedule table, `events` takes it over, together with the pending event.
+    // Once `outbox` is renamed, its schedule table has no outbox. With `schedule: true`, `init`
+    // only reports that. If the configuration of `events` names that schedule table, `events`
+    // takes it over, together with the pending event.
     fixture.run_sql("ALTER TABLE outbox RENAME TO retired").await;
     let with_explicit_schedule_table = fixture.settings.clone();
     fixture.settings = fixture.settings.with("source.postgres.tables.0.schedule", true);

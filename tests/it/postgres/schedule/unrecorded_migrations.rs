@@ -1,4 +1,5 @@
-//! Tests migrations of the schedule table that come before the first record of its columns, or next to a restore.
+//! Tests migrations of the schedule table that come before the first record of its columns, or next
+//! to a restore.
 
 use serde_json::Value;
 

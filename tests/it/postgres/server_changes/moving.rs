@@ -1,16 +1,19 @@
-//! Follows the procedures in docs/moving.md for moving to another server, and checks that no event is lost or duplicated.
+//! Follows the procedures in docs/moving.md for moving to another server, and checks that no event
+//! is lost or duplicated.
 //!
-//! A `Fixture` has an outbox with the serial column `seq`, a topic with one partition, and a relay's settings, for which
-//! `init` has run. Event N has the payload `{"n": N}`.
+//! A `Fixture` has an outbox with the serial column `seq`, a topic with one partition, and a
+//! relay's settings, for which `init` has run. Event N has the payload `{"n": N}`.
 //!
-//! `fixture.insert` and `insert_on` commit one event for each number, the latter through a given connection.
-//! `assert_delivered_up_to(n)` waits for the events 1 to `n` and checks their order, but allows duplicates. The string passed to
-//! `Database::create_on` only becomes part of the database's name.
+//! `fixture.insert` and `insert_on` commit one event for each number, the latter through a given
+//! connection. `assert_delivered_up_to(n)` waits for the events 1 to `n` and checks their order,
+//! but allows duplicates. The string passed to `Database::create_on` only becomes part of the
+//! database's name.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
 
-/// `pg_upgrade` discards the slots of a server before PostgreSQL 17, so the relay is dropped and initialized again.
+/// `pg_upgrade` discards the slots of a server before PostgreSQL 17, so the relay is dropped and
+/// initialized again.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrading_a_server_before_version_17_delivers_each_event_once() {
     let old = PrivatePostgres::start(Server::Oldest, /* settings */ &[]).await;
@@ -60,7 +63,8 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
                    FROM pg_replication_slots WHERE slot_name = 'move'";
     fixture.wait_until_query_is_true(has_caught_up).await;
 
-    // Cut over: adapt the transaction IDs and the sequence to the target, and set up the relay there.
+    // Cut over: adapt the transaction IDs and the sequence to the target, and set up the relay
+    // there.
     let sql = target.sql();
     sql.run("UPDATE outbox SET xid = pg_current_xact_id()").await;
     sql.value("SELECT setval(pg_get_serial_sequence('outbox', 'seq'), max(seq)) FROM outbox").await;
@@ -68,8 +72,8 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
     let settings = Settings::new(&target, &fixture.topics);
     Relay::init(&settings, &target_url);
 
-    // The copied rows must be visible in `published_to`, the snapshot that records the relay's progress. Otherwise, a
-    // backfill after the loss of the new slot would deliver them again.
+    // The copied rows must be visible in `published_to`, the snapshot that records the relay's
+    // progress. Otherwise, a backfill after the loss of the new slot would deliver them again.
     let count_unprocessed = "SELECT count(*) FROM outbox, pgoutbox.relay
                   WHERE NOT pg_visible_in_snapshot(xid, published_to)";
     assert_eq!(sql.value(count_unprocessed).await.as_deref(), Some("0"));
@@ -81,7 +85,8 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
 }
 
 impl Fixture {
-    /// Delivers events 1 to 3, waits until the relay has caught up, and removes it with `pgoutbox drop`.
+    /// Delivers events 1 to 3, waits until the relay has caught up, and removes it with `pgoutbox
+    /// drop`.
     async fn deliver_three_events_and_drop_relay(&self) {
         let mut relay = Relay::streaming(&self.settings).await;
         self.insert(1..=3).await;

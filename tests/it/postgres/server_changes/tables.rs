@@ -1,10 +1,13 @@
-//! Tests that no event is lost when an outbox table or partition is renamed, recreated, detached or unpublished.
+//! Tests that no event is lost when an outbox table or partition is renamed, recreated, detached or
+//! unpublished.
 //!
-//! The fixture has the table `outbox`, a Kafka topic, and the settings of a relay for which `init` has run. Its `insert`
-//! commits one event for each number. The publication and the relay's role are named after the database.
+//! The fixture has the table `outbox`, a Kafka topic, and the settings of a relay for which `init`
+//! has run. Its `insert` commits one event for each number. The publication and the relay's role
+//! are named after the database.
 //!
-//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. `code_spans` returns the parts of a text that
-//! are between backticks, and `apply_fix` runs such parts as commands or SQL. `database.confirmed()` is the slot's confirmed position.
+//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. `code_spans`
+//! returns the parts of a text that are between backticks, and `apply_fix` runs such parts as
+//! commands or SQL. `database.confirmed()` is the slot's confirmed position.
 
 use serde_json::json;
 
@@ -19,8 +22,9 @@ on_postgres!(
     rows_written_to_a_recreated_table_before_it_is_published_are_backfilled,
 );
 
-/// `publish_via_partition_root` is turned off while the relay runs, and rows are then written to a new partition. The relay halts
-/// until the option is turned on again. It must deliver those rows too, although the stream names the partition instead of `outbox`.
+/// `publish_via_partition_root` is turned off while the relay runs, and rows are then written to a
+/// new partition. The relay halts until the option is turned on again. It must deliver those rows
+/// too, although the stream names the partition instead of `outbox`.
 async fn rows_published_under_a_partitions_own_name_are_delivered(server: Server) {
     let fixture = Fixture::partitioned(Database::create(server, "part").await).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -35,7 +39,8 @@ async fn rows_published_under_a_partitions_own_name_are_delivered(server: Server
     fixture.assert_delivered_up_to(7);
 }
 
-/// The WAL has the rows under the partition's own name, which no longer belongs to a configured table.
+/// The WAL has the rows under the partition's own name, which no longer belongs to a configured
+/// table.
 async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: Server) {
     let mut fixture = Fixture::partitioned(Database::create(server, "detached").await).await;
     fixture.publish_via_root(false).await;
@@ -54,8 +59,9 @@ async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: S
     assert!(fixture.database.confirmed().await.unwrap() < end);
     relay.kill();
 
-    // To deliver the rows, follow the fix: run its last command, and configure the former partition as a table. The command is put
-    // between backticks again, because `apply_fix` looks for them.
+    // To deliver the rows, follow the fix: run its last command, and configure the former partition
+    // as a table. The command is put between backticks again, because `apply_fix` looks for
+    // them.
     let fix = code_spans(status["fix"].as_str().unwrap());
     fixture.apply_fix(&format!("`{}`", fix.last().unwrap())).await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.later"}]);
@@ -95,14 +101,16 @@ async fn a_renamed_table_halts_the_relay_until_the_new_name_is_configured(server
     fixture.assert_delivered_up_to(4);
 }
 
-/// One of two outbox tables is removed from the publication. The other table's events are still delivered.
+/// One of two outbox tables is removed from the publication. The other table's events are still
+/// delivered.
 async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: Server) {
     let mut fixture = Fixture::new(Database::create(server, "two").await).await;
     let sql = fixture.database.sql();
     sql.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.other"}]);
-    // The test waits for status updates, which this `wal_sender_timeout` makes the relay send every 4 s. A shorter timeout would risk
-    // a reconnect on a busy machine, because the relay reconnects after a stall of half the timeout.
+    // The test waits for status updates, which this `wal_sender_timeout` makes the relay send every
+    // 4 s. A shorter timeout would risk a reconnect on a busy machine, because the relay
+    // reconnects after a stall of half the timeout.
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables", tables)
@@ -118,7 +126,8 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
     fixture.assert_delivered_up_to(1);
     let assert_slot_not_advanced =
         async |_| assert!(fixture.database.confirmed().await.unwrap() <= before);
-    // Repeat the assertion until the relay has sent three more status updates, each of which could have advanced the slot.
+    // Repeat the assertion until the relay has sent three more status updates, each of which could
+    // have advanced the slot.
     let status_updates = 3;
     fixture.database.check_during_status_updates(status_updates, assert_slot_not_advanced).await;
 
@@ -126,19 +135,22 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
         .await;
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE other")).await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
-    // The missed row is backfilled, although the relay has never delivered an event from that table.
+    // The missed row is backfilled, although the relay has never delivered an event from that
+    // table.
     relay.wait_for_log(&["backfill started", "public.other"]).await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     relay.wait_state("streaming").await;
 
-    // A relay that stops while the table is omitted must report the gap, and not claim that everything is confirmed.
+    // A relay that stops while the table is omitted must report the gap, and not claim that
+    // everything is confirmed.
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE other")).await;
     relay.wait_state("halted").await;
     assert!(relay.terminate().await.success());
     assert!(relay.whole_log().contains("stopped with a gap in the publication"));
 }
 
-/// A migration replaces the table with a new one, and adds that to the publication only after rows have been written.
+/// A migration replaces the table with a new one, and adds that to the publication only after rows
+/// have been written.
 async fn rows_written_to_a_recreated_table_before_it_is_published_are_backfilled(server: Server) {
     let fixture = Fixture::new(Database::create(server, "renamed").await).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -162,7 +174,8 @@ async fn rows_written_to_a_recreated_table_before_it_is_published_are_backfilled
 }
 
 impl Fixture {
-    /// Creates a fixture whose outbox is partitioned by `seq`, with one partition for values up to 3.
+    /// Creates a fixture whose outbox is partitioned by `seq`, with one partition for values up
+    /// to 3.
     async fn partitioned(database: Database) -> Self {
         let create = "
             CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text,

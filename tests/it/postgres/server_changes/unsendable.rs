@@ -1,13 +1,15 @@
-//! Tests rows that PostgreSQL cannot send to the relay, which must halt and print a fix that skips them.
+//! Tests rows that PostgreSQL cannot send to the relay, which must halt and print a fix that skips
+//! them.
 //!
-//! A WIN1252 database accepts the byte `chr(129)`, which has no equivalent in the relay's client encoding, UTF-8.
-//! Reading it fails with SQLSTATE 22P05 (`untranslatable_character`). The option `--without <id>` skips such a row.
+//! A WIN1252 database accepts the byte `chr(129)`, which has no equivalent in the relay's client
+//! encoding, UTF-8. Reading it fails with SQLSTATE 22P05 (`untranslatable_character`). The option
+//! `--without <id>` skips such a row.
 //!
-//! The fixture has an initialized outbox and a Kafka topic. Its `insert` commits one event for each number, and
-//! `apply_fix` runs each command or SQL statement that a text has between backticks.
+//! The fixture has an initialized outbox and a Kafka topic. Its `insert` commits one event for each
+//! number, and `apply_fix` runs each command or SQL statement that a text has between backticks.
 //!
-//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. Event `n` has the payload `payload(n)`, and
-//! the outbox numbers its rows in the column `seq`.
+//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. Event `n` has
+//! the payload `payload(n)`, and the outbox numbers its rows in the column `seq`.
 
 use super::{Fixture, payload};
 use crate::support::{Database, Reader, Relay, Server, deduplicated_texts, wait_until};
@@ -56,8 +58,9 @@ async fn an_untranslatable_row_halts_the_stream_until_the_printed_fix_skips_it(s
         .await
     };
     let fix = wait_for_halt_at(&bad_ids[0]).await;
-    // A halted relay periodically checks whether the cause is gone, and logs `halted` each time. It must not restart replication for
-    // that check, because each restart would redeliver event 3, which precedes the bad row in its transaction.
+    // A halted relay periodically checks whether the cause is gone, and logs `halted` each time. It
+    // must not restart replication for that check, because each restart would redeliver event
+    // 3, which precedes the bad row in its transaction.
     wait_until("a second look", async || {
         (relay.log().matches("\"message\":\"halted\"").count() >= 2).then_some(())
     })
@@ -86,7 +89,8 @@ async fn an_untranslatable_row_halts_a_backfill_until_the_printed_fix_skips_it(s
     )
     .await;
 
-    // The slot is named after the database. After its loss, `recover` requests a backfill of the three rows.
+    // The slot is named after the database. After its loss, `recover` requests a backfill of the
+    // three rows.
     sql.value("SELECT pg_drop_replication_slot(current_database())").await;
     fixture.apply_fix("`pgoutbox recover`").await;
     let mut relay = Relay::start(&fixture.settings);

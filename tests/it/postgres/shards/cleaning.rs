@@ -1,10 +1,12 @@
 //! Tests that `pgoutbox clean` deletes a row only after its shard has processed it.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its
+//! number of shards. They identify a shard by its index and that number, so `(1, 2)` is shard 1
+//! of 2.
 //!
-//! `init_set` runs `init` for a set, but starts no relay. The relay's role is named after the database. A shard's stored state is
-//! two rows of `pgoutbox.relay`, whose `slot` is the slot's name, with and without the suffix `/state`.
+//! `init_set` runs `init` for a set, but starts no relay. The relay's role is named after the
+//! database. A shard's stored state is two rows of `pgoutbox.relay`, whose `slot` is the slot's
+//! name, with and without the suffix `/state`.
 
 use serde_json::{Value, json};
 
@@ -40,7 +42,8 @@ async fn clean_waits_for_a_stopped_shard(server: Server) {
     Reader::new(&fixture.topics).read_count(2);
 }
 
-/// Shard 0 never gets a row. Its progress must advance nevertheless, so that the row of shard 1 can be deleted.
+/// Shard 0 never gets a row. Its progress must advance nevertheless, so that the row of shard 1 can
+/// be deleted.
 async fn a_quiet_shard_does_not_block_clean(server: Server) {
     for mode in SOURCE_MODES {
         let fixture = fixture_with_delete_grant(server, mode).await;
@@ -83,8 +86,8 @@ async fn fixture_with_delete_grant(server: Server, mode: &str) -> Fixture {
     fixture
 }
 
-/// Runs `pgoutbox clean --json` with a retention of one minute, and returns its output, as an `Err` if it failed.
-/// The relays have no retention, so only this command deletes rows.
+/// Runs `pgoutbox clean --json` with a retention of one minute, and returns its output, as an `Err`
+/// if it failed. The relays have no retention, so only this command deletes rows.
 fn clean(set: &ShardSet) -> Result<String, String> {
     let retention = json!({"keep": "1m"});
     let settings = set.settings.clone().with("source.postgres.tables.0.retention", retention);
@@ -110,8 +113,9 @@ async fn insert_expired_in_shard(fixture: &Fixture, index: u16) {
     fixture.database.sql().run(&insert).await;
 }
 
-/// Waits until the row of shard `index` of 2 counts as processed. The shard stores its progress as a snapshot in the JSON of the column
-/// `polled`. That snapshot must see the row's transaction, whose ID the fixture's outbox records in the column `xid`.
+/// Waits until the row of shard `index` of 2 counts as processed. The shard stores its progress as
+/// a snapshot in the JSON of the column `polled`. That snapshot must see the row's transaction,
+/// whose ID the fixture's outbox records in the column `xid`.
 async fn wait_shard_processed(fixture: &Fixture, index: u16) {
     let query = format!(
         "SELECT 1 FROM outbox, pgoutbox.relay

@@ -1,11 +1,12 @@
 //! Tests that commands cover every shard of a set, unless `--shard` selects one.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
-//! `run_command` returns a command's output, as an `Err` if the command has failed.
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its
+//! number of shards. They identify a shard by its index and that number, so `(1, 2)` is shard 1
+//! of 2. `run_command` returns a command's output, as an `Err` if the command has failed.
 //!
-//! An *oversized* event exceeds the size limit of its topic, and is therefore parked. `wait_parked` waits until exactly the events
-//! with the given numbers are parked, and `parked_numbers("skipped")` returns the numbers of the skipped events.
+//! An *oversized* event exceeds the size limit of its topic, and is therefore parked. `wait_parked`
+//! waits until exactly the events with the given numbers are parked, and
+//! `parked_numbers("skipped")` returns the numbers of the skipped events.
 
 use serde_json::Value;
 
@@ -65,7 +66,8 @@ async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
     assert_eq!(list_parked(&set.settings, &[]).len(), 2);
     assert_eq!(list_parked(&set.settings, &["--shard", "1"]).len(), 1);
 
-    // A resend omits the keys that have a rejected event parked. Nothing is left to send, so it fails, and counts both shards' events.
+    // A resend omits the keys that have a rejected event parked. Nothing is left to send, so it
+    // fails, and counts both shards' events.
     let plan = run_command(&set.settings, "resend", &["--all"]).unwrap_err();
     assert!(plan.contains("2 events whose key has parked events"), "{plan}");
 
@@ -119,7 +121,8 @@ async fn verify_compares_the_events_of_every_shard(server: Server) {
 async fn drop_removes_the_whole_set_and_no_single_member(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let set = fixture.init_set(2);
-    // `drop` must refuse to remove only one shard's slot. `admin_command` is like `run_command`, but connects as the administrator.
+    // `drop` must refuse to remove only one shard's slot. `admin_command` is like `run_command`,
+    // but connects as the administrator.
     let before = fixture.slots_publications_and_states().await;
     fixture
         .admin_command(&set.settings, "drop", &["--slot", &fixture.slot_name(1, 2)])

@@ -1,8 +1,9 @@
-//! Tests that no event is lost or reordered when the number of shards changes under load, while relays and
-//! `pgoutbox reshard` are killed at random.
+//! Tests that no event is lost or reordered when the number of shards changes under load, while
+//! relays and `pgoutbox reshard` are killed at random.
 //!
-//! The fixture has an outbox and its topics, in the source mode `wal` or `table`. `init_set` and `configure_set` take a
-//! number of shards, and only the former runs `init`. `small_unless_soak` selects its second argument in a long soak run.
+//! The fixture has an outbox and its topics, in the source mode `wal` or `table`. `init_set` and
+//! `configure_set` take a number of shards, and only the former runs `init`. `small_unless_soak`
+//! selects its second argument in a long soak run.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -23,7 +24,8 @@ async fn killed_resharding_loses_and_reorders_nothing_when_polling(server: Serve
     reshard_with_kills(Fixture::new(server, "table").await).await;
 }
 
-/// Reshards from 1 shard to 4, then to 3, and back to 1. The seed of the workload also selects the kills.
+/// Reshards from 1 shard to 4, then to 3, and back to 1. The seed of the workload also selects the
+/// kills.
 async fn reshard_with_kills(fixture: Fixture) {
     fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let workload = order_workload();
@@ -37,8 +39,8 @@ async fn reshard_with_kills(fixture: Fixture) {
         let new = fixture.configure_set(count);
         let mut new_relays = Vec::new();
 
-        // Interrupt the reshard several times. The new relays start as soon as their stored state exists, which
-        // `slots_publications_and_states` lists as `state <slot name>`.
+        // Interrupt the reshard several times. The new relays start as soon as their stored state
+        // exists, which `slots_publications_and_states` lists as `state <slot name>`.
         let new_state = format!("state {}", fixture.slot_name(/* shard index */ 0, count));
         for _ in 0..small_unless_soak(3, 8) {
             kill_reshard(&fixture, &new, &mut random).await;
@@ -56,8 +58,8 @@ async fn reshard_with_kills(fixture: Fixture) {
             new_relays = new.start_all();
         }
 
-        // Kill new shards after random numbers of records. The old relays are deliberately left running, because they must have
-        // stopped delivering by themselves.
+        // Kill new shards after random numbers of records. The old relays are deliberately left
+        // running, because they must have stopped delivering by themselves.
         for _ in 0..small_unless_soak(2, 5) {
             let seen = reader.read_to_end().len();
             reader.read_count(seen + random.random_range(1..60));
@@ -72,8 +74,9 @@ async fn reshard_with_kills(fixture: Fixture) {
     fixture.assert_delivered(&load.stop().await);
 }
 
-/// Starts `reshard` and kills it at a random moment, unless it finishes first. To reach its different steps, this waits until it has
-/// printed up to 3 lines. It then adds a short delay, by polling the process up to 19 more times.
+/// Starts `reshard` and kills it at a random moment, unless it finishes first. To reach its
+/// different steps, this waits until it has printed up to 3 lines. It then adds a short delay, by
+/// polling the process up to 19 more times.
 async fn kill_reshard(fixture: &Fixture, to: &ShardSet, random: &mut StdRng) {
     let min_lines = random.random_range(0..4);
     let mut polls_left: i32 = random.random_range(0..20);

@@ -1,10 +1,13 @@
-//! Tests that shard configurations which would lose or reorder events are refused before anything is created.
+//! Tests that shard configurations which would lose or reorder events are refused before anything
+//! is created.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! `configure_set` only builds a set's settings, and `init_set` also runs `init`. The default shard column is `aggregate_id`.
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its
+//! number of shards. `configure_set` only builds a set's settings, and `init_set` also runs `init`.
+//! The default shard column is `aggregate_id`.
 //!
-//! The *shard column* is the column whose hash assigns a row to a shard. The outbox also has the identity column `seq`, which is not
-//! part of the ordering key. A set of one shard is an ordinary relay, whose publication is named after the database.
+//! The *shard column* is the column whose hash assigns a row to a shard. The outbox also has the
+//! identity column `seq`, which is not part of the ordering key. A set of one shard is an ordinary
+//! relay, whose publication is named after the database.
 
 use serde_json::json;
 
@@ -67,8 +70,9 @@ async fn an_unsupported_key_type_is_refused(server: Server) {
     .await;
 }
 
-/// Shards divide events with the row filters of their publications, which do not apply to logical messages. The test replaces the
-/// fixture's route, which reads the column `created_at` that a logical message does not have.
+/// Shards divide events with the row filters of their publications, which do not apply to logical
+/// messages. The test replaces the fixture's route, which reads the column `created_at` that a
+/// logical message does not have.
 async fn logical_messages_are_refused(server: Server) {
     let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture
@@ -87,7 +91,8 @@ async fn logical_messages_are_refused(server: Server) {
     assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
 }
 
-/// Each shard's publication gets a row filter that selects the shard's keys, so the user's own filter would be lost.
+/// Each shard's publication gets a row filter that selects the shard's keys, so the user's own
+/// filter would be lost.
 async fn reshard_refuses_a_custom_row_filter(server: Server) {
     for mode in SOURCE_MODES {
         let fixture = Fixture::new(server, mode).await;
@@ -101,7 +106,8 @@ async fn reshard_refuses_a_custom_row_filter(server: Server) {
     }
 }
 
-/// The configuration no longer has `messages`, but the stored state still says that the relay streams logical messages.
+/// The configuration no longer has `messages`, but the stored state still says that the relay
+/// streams logical messages.
 async fn reshard_refuses_a_relay_that_still_streams_messages(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let without_messages =
@@ -135,7 +141,8 @@ async fn a_replaced_shard_column_halts_a_poller(server: Server) {
     fixture.assert_no_other_set_remains(&merged).await;
 }
 
-/// Asserts that the command fails with an error that contains all of `words`, and creates no slot, publication or state.
+/// Asserts that the command fails with an error that contains all of `words`, and creates no slot,
+/// publication or state.
 async fn assert_refused(
     fixture: &Fixture,
     settings: &Settings,

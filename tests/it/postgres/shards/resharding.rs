@@ -1,15 +1,17 @@
 //! Tests the steps of `pgoutbox reshard`.
 //!
-//! The command first creates the new set, which is *pending* until the old set has caught up and has no parked events.
-//! The *handover* then removes the old set's state and activates the new set.
+//! The command first creates the new set, which is *pending* until the old set has caught up and
+//! has no parked events. The *handover* then removes the old set's state and activates the new set.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
-//! `init_set` creates a set in the database, whereas `configure_set` only builds its configuration. An *oversized* event
-//! exceeds the limit of its topic, `order`, and is therefore parked.
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its
+//! number of shards. They identify a shard by its index and that number, so `(1, 2)` is shard 1
+//! of 2. `init_set` creates a set in the database, whereas `configure_set` only builds its
+//! configuration. An *oversized* event exceeds the limit of its topic, `order`, and is therefore
+//! parked.
 //!
-//! `wait_parked` waits until exactly the events with the given numbers are parked. Event N has the payload `{"n": N}`.
-//! All events that are inserted for one shard have the same ordering key, so they wait behind an oversized one.
+//! `wait_parked` waits until exactly the events with the given numbers are parked. Event N has the
+//! payload `{"n": N}`. All events that are inserted for one shard have the same ordering key, so
+//! they wait behind an oversized one.
 
 use super::{Fixture, ShardSet, order_workload, wait_all_in_state, wait_for_success};
 use crate::support::{
@@ -57,7 +59,8 @@ async fn a_skipped_event_stays_skipped_in_its_new_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let old = fixture.init_set(1);
     let new = fixture.configure_set(2);
-    // Create the new set's slots before the event is written, so that both the old and the new set read the event.
+    // Create the new set's slots before the event is written, so that both the old and the new set
+    // read the event.
     leave_reshard_pending(&fixture, &new).await;
     fixture.insert_oversized_in_shard(1, 2, /* event number */ 1).await;
     let _old_relays = old.start_all_and_wait().await;
@@ -99,7 +102,8 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     fixture.insert_in_shard(1, 2, /* event number */ 1).await;
     leave_reshard_pending(&fixture, &new).await;
     fixture.insert_in_shard(1, 2, /* event number */ 2).await;
-    // Only the old slot has event 1. The new set has event 2, but must not send it ahead of event 1.
+    // Only the old slot has event 1. The new set has event 2, but must not send it ahead of
+    // event 1.
     let mut new_relays = new.start_all();
     wait_all_in_state(&mut new_relays, "standby").await;
     let mut reader = Reader::new(&fixture.topics);
@@ -121,8 +125,9 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     assert_eq!(deduplicated_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
 }
 
-/// The fixture's outbox is normally polled by its column `xid`. Without that column, the relays use the status column
-/// `processed_at`. The test waits for 30 records from each set, so that both take part in the workload.
+/// The fixture's outbox is normally polled by its column `xid`. Without that column, the relays use
+/// the status column `processed_at`. The test waits for 30 records from each set, so that both take
+/// part in the workload.
 async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     let fixture = Fixture::new(server, "table").await;
     let sql = fixture.database.sql();
@@ -144,8 +149,9 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     wait_until("every row to be marked", async || sql.value(marked).await).await;
 }
 
-/// A relay normally *adopts* a slot that has no stored state, by creating state for it. If the handover has just deleted
-/// that state, adopting the slot would leave two sets delivering the same rows.
+/// A relay normally *adopts* a slot that has no stored state, by creating state for it. If the
+/// handover has just deleted that state, adopting the slot would leave two sets delivering the same
+/// rows.
 async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
@@ -157,8 +163,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     leave_reshard_pending(&fixture, &fixture.configure_set(2)).await;
     let mut relay = old.start_all_and_wait().await.remove(0);
 
-    // Force a reconnect while `pg_publication_rel` is locked. The lock stops the relay in its preflight, after it has
-    // checked the shard count and before it reads its state.
+    // Force a reconnect while `pg_publication_rel` is locked. The lock stops the relay in its
+    // preflight, after it has checked the shard count and before it reads its state.
     let handover = fixture.database.connect().await;
     let terminate_walsender = format!(
         "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{name}'"
@@ -166,8 +172,9 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let is_blocked_in_preflight =
         "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
-    // The lock may block the relay too early: in a query before the preflight, or during a login, which `pg_stat_activity` does not
-    // show. This query finds any lock wait of over 5 s, after which the test releases the lock and tries again.
+    // The lock may block the relay too early: in a query before the preflight, or during a login,
+    // which `pg_stat_activity` does not show. This query finds any lock wait of over 5 s, after
+    // which the test releases the lock and tries again.
     let is_blocked_elsewhere =
         "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
                         WHERE datname = current_database() AND waitstart < now() - interval '5 s'";
@@ -189,8 +196,9 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
         relay.wait_state("streaming").await;
     }
 
-    // Perform the handover by hand: delete the old relay's two state rows, and clear the new shards' flag `is_pending`. That flag is
-    // in the JSON column `resend` of the `/state` rows, despite the column's name. The commit also releases the lock.
+    // Perform the handover by hand: delete the old relay's two state rows, and clear the new
+    // shards' flag `is_pending`. That flag is in the JSON column `resend` of the `/state` rows,
+    // despite the column's name. The commit also releases the lock.
     let handover_sql = format!(
         "DELETE FROM pgoutbox.relay WHERE slot IN ('{name}', '{name}/state');
          UPDATE pgoutbox.relay SET resend = jsonb_set(resend, '{{shard,is_pending}}', 'false')
@@ -199,7 +207,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     );
     handover.run(&handover_sql).await;
 
-    // The relay must notice the new set. Had it recreated its stored state, the list below would have the entry `state <name>`.
+    // The relay must notice the new set. Had it recreated its stored state, the list below would
+    // have the entry `state <name>`.
     relay.wait_for_log(&["is relayed by 2 shards"]).await;
     assert!(
         !fixture.slots_publications_and_states().await.contains(&format!("state {name}")),
@@ -208,12 +217,13 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     );
 }
 
-/// Leaves the set `to` pending, by killing `reshard` while it waits for the old set. The old set must be stopped and in
-/// WAL mode.
+/// Leaves the set `to` pending, by killing `reshard` while it waits for the old set. The old set
+/// must be stopped and in WAL mode.
 async fn leave_reshard_pending(fixture: &Fixture, to: &ShardSet) {
     let mut reshard = fixture.start_reshard(to);
-    // While `reshard` waits for the old set, it prints "waiting", two spaces and a slot's name in backticks. Matching only the word
-    // could kill it too early, because it also prints that word if another test's transaction delays the creation of a slot.
+    // While `reshard` waits for the old set, it prints "waiting", two spaces and a slot's name in
+    // backticks. Matching only the word could kill it too early, because it also prints that
+    // word if another test's transaction delays the creation of a slot.
     reshard.wait_for_log(&["waiting  `"]).await;
     reshard.kill();
 }

@@ -1,7 +1,7 @@
 //! Tests that each row is relayed by exactly one shard, which the hash of its key selects.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). `init_set(n)` runs `init` for a set of `n` shards. The *shard column*,
-//! whose value is hashed, is `aggregate_id`.
+//! The fixture takes the source mode, `wal` or `table` (polling). `init_set(n)` runs `init` for a
+//! set of `n` shards. The *shard column*, whose value is hashed, is `aggregate_id`.
 
 use std::collections::HashSet;
 
@@ -13,8 +13,8 @@ use crate::support::{Relay, Server, wait_until, wait_while_progressing};
 
 on_postgres!(every_row_goes_to_exactly_one_shard, init_repairs_a_wrong_row_filter_without_loss);
 
-/// The SQL types of the shard column to test, each with an expression that derives a key from the row number `n`.
-/// The `bigint` keys include negative values and values beyond 32 bits.
+/// The SQL types of the shard column to test, each with an expression that derives a key from the
+/// row number `n`. The `bigint` keys include negative values and values beyond 32 bits.
 const KEY_TYPES: [(&str, &str); 3] =
     [("text", "'k' || n"), ("uuid", "md5(n::text)::uuid"), ("bigint", "(n - 30) * 10000000019")];
 
@@ -37,7 +37,8 @@ async fn every_row_goes_to_exactly_one_shard(server: Server) {
         sql.run(&insert).await;
         sql.run(&insert).await;
         let row_count = 2 * 60;
-        // `Err` reports the progress so far, and the wait continues for as long as that number keeps changing.
+        // `Err` reports the progress so far, and the wait continues for as long as that number
+        // keeps changing.
         let ids_by_shard = wait_while_progressing("every row", async || {
             let ids_by_shard: Vec<_> = relays.iter().map(printed_ids).collect();
             let distinct = ids_by_shard.iter().flatten().collect::<HashSet<_>>().len();
@@ -48,8 +49,8 @@ async fn every_row_goes_to_exactly_one_shard(server: Server) {
         assert_eq!(ids_by_shard.concat().len(), row_count, "a row was relayed twice");
         assert!(ids_by_shard.iter().all(|ids| !ids.is_empty()), "a shard has no rows");
 
-        // Both rows of a key must have gone to the same shard, and those of the NULL key to shard 0. The query returns each key with
-        // the IDs of its two rows.
+        // Both rows of a key must have gone to the same shard, and those of the NULL key to
+        // shard 0. The query returns each key with the IDs of its two rows.
         let pairs = "SELECT aggregate_id, min(id::text), max(id::text) FROM outbox GROUP BY 1";
         for row in sql.rows(pairs).await {
             let shard_of = |id| ids_by_shard.iter().position(|ids| ids.contains(id));
@@ -65,12 +66,14 @@ async fn init_repairs_a_wrong_row_filter_without_loss(server: Server) {
     fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let set = fixture.init_set(2);
     let relays = set.start_all_and_wait().await;
-    // In one batch, each of several concurrent writers runs five transactions without pauses. `run` returns the batch's history,
-    // which lists its events. `assert_delivered` finally compares the combined history with the topic.
+    // In one batch, each of several concurrent writers runs five transactions without pauses. `run`
+    // returns the batch's history, which lists its events. `assert_delivered` finally compares
+    // the combined history with the topic.
     let batch = || Workload { transactions: 5, pace: None, ..order_workload() };
     let mut history = batch().run(&fixture.database).await;
 
-    // Break the row filter of shard 1 of 2, so that its slot misses the next batch. Its publication has the same name as its slot.
+    // Break the row filter of shard 1 of 2, so that its slot misses the next batch. Its publication
+    // has the same name as its slot.
     let publication = fixture.slot_name(1, 2);
     let alter = format!("ALTER PUBLICATION {publication} SET TABLE outbox WHERE (type = 'none')");
     fixture.database.sql().run(&alter).await;

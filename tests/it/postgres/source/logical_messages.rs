@@ -1,8 +1,9 @@
-//! Tests events that the application writes with `pg_logical_emit_message`, alongside an outbox table or without one.
+//! Tests events that the application writes with `pg_logical_emit_message`, alongside an outbox
+//! table or without one.
 //!
-//! `database.insert` writes an outbox row, from an aggregate type, an aggregate ID and the `n` of its payload `{"n": n}`.
-//! The relay's only sink, `out`, prints the events, and `wait_printed(count)` returns them as JSON. The publication is named after the
-//! database.
+//! `database.insert` writes an outbox row, from an aggregate type, an aggregate ID and the `n` of
+//! its payload `{"n": n}`. The relay's only sink, `out`, prints the events, and
+//! `wait_printed(count)` returns them as JSON. The publication is named after the database.
 
 use serde_json::{Value, json};
 
@@ -15,8 +16,8 @@ on_postgres!(logical_messages_need_no_table);
 async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     let database = Database::create(server, "logical").await;
     database.create_outbox().await;
-    // A message with the prefix `outbox` is a JSON object with the event's fields. One with the prefix `raw` is only the
-    // payload, so the configuration supplies the aggregate.
+    // A message with the prefix `outbox` is a JSON object with the event's fields. One with the
+    // prefix `raw` is only the payload, so the configuration supplies the aggregate.
     let constants = json!({"aggregate_type": {"value": "order"}, "aggregate_id": {"value": "a"}});
     let messages = json!([
         {"prefix": "outbox"},
@@ -35,7 +36,8 @@ async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     emit(&database, TRANSACTIONAL, "raw", "n 3").await;
     sql.run("COMMIT; BEGIN").await;
 
-    // These three messages are not events: one is rolled back, one is not transactional, and one has an unknown prefix.
+    // These three messages are not events: one is rolled back, one is not transactional, and one
+    // has an unknown prefix.
     emit(&database, TRANSACTIONAL, "outbox", debezium_style_event).await;
     sql.run("ROLLBACK").await;
     emit(&database, NON_TRANSACTIONAL, "outbox", debezium_style_event).await;
@@ -69,8 +71,8 @@ async fn logical_messages_need_no_table(server: Server) {
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
     let mut relay = Relay::streaming(&settings).await;
 
-    // This table resembles an outbox, and no longer exists when its row is decoded. The relay has no tables configured,
-    // so it must ignore the row.
+    // This table resembles an outbox, and no longer exists when its row is decoded. The relay has
+    // no tables configured, so it must ignore the row.
     let name = database.name();
     let short_lived_table = format!(
         "BEGIN; CREATE TABLE busy (id int, payload text); ALTER PUBLICATION {name} ADD TABLE busy;
@@ -91,11 +93,13 @@ async fn logical_messages_need_no_table(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap().to_string();
     assert!(status.contains("not a JSON object with a payload"), "{status}");
-    // `(content)` is the column name under which the relay reports a message that it could not split into fields.
+    // `(content)` is the column name under which the relay reports a message that it could not
+    // split into fields.
     relay.wait_for_log(&["(content)", "puts the event over `max_event_size`"]).await;
 
-    // The relay cannot read the keys of the poison messages, so any later event might share a key with them. Event 2, which is the
-    // fourth message overall, must therefore wait until both are skipped.
+    // The relay cannot read the keys of the poison messages, so any later event might share a key
+    // with them. Event 2, which is the fourth message overall, must therefore wait until both
+    // are skipped.
     emit(&database, TRANSACTIONAL, "outbox", &event(2)).await;
     wait_until("the next to be read", async || {
         let received = relay.metric("pgoutbox_events_received_total", /* labels */ &[]).await?;
@@ -104,7 +108,8 @@ async fn logical_messages_need_no_table(server: Server) {
     .await;
     assert_eq!(relay.printed().len(), 1, "it may be of the same aggregate as one that waits");
 
-    // `parked list` also shows halted events. Only the poison events have a `reason`, unlike an event that waits behind them.
+    // `parked list` also shows halted events. Only the poison events have a `reason`, unlike an
+    // event that waits behind them.
     let waiting = list_parked(&settings, &[]);
     let poison = waiting.iter().filter(|event| event["reason"].is_string());
     let ids: Vec<&str> = poison.map(|event| event["id"].as_str().unwrap()).collect();

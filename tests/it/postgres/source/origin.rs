@@ -1,5 +1,5 @@
-//! Tests `origin: none`, which omits the rows that have a replication origin. Such rows were copied from another database,
-//! whose own relay has already delivered them.
+//! Tests `origin: none`, which omits the rows that have a replication origin. Such rows were copied
+//! from another database, whose own relay has already delivered them.
 
 use serde_json::Value;
 
@@ -7,8 +7,8 @@ use crate::support::{Database, Refusal, Relay, Server, Settings, wait_until};
 
 on_each_postgres!(a_moved_database_sends_nothing_again);
 
-/// Events 1 and 2 arrive through a subscription, and event 3 through a restore. Only the local event 4 is sent.
-/// Before PostgreSQL 16, which added the option, the relay must refuse to start.
+/// Events 1 and 2 arrive through a subscription, and event 3 through a restore. Only the local
+/// event 4 is sent. Before PostgreSQL 16, which added the option, the relay must refuse to start.
 async fn a_moved_database_sends_nothing_again(server: Server) {
     let new = Database::create(server, "new").await;
     new.create_outbox().await;
@@ -32,8 +32,9 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let slot = format!("SELECT pg_create_logical_replication_slot('{name}_move', 'pgoutput')");
     old.sql().value(&slot).await;
     // The old database's publication has the name of that database.
-    // The slot was created in advance because both databases are on one server. If CREATE SUBSCRIPTION created the slot, that step
-    // would wait forever for the command's own transaction.
+    // The slot was created in advance because both databases are on one server. If CREATE
+    // SUBSCRIPTION created the slot, that step would wait forever for the command's own
+    // transaction.
     sql.run(&format!(
         "CREATE SUBSCRIPTION {name} CONNECTION '{}' PUBLICATION {}
          WITH (create_slot = false, slot_name = {name}_move)",
@@ -56,7 +57,8 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     ))
     .await;
 
-    // Simulate the restore of a dump. The manual tells operators to restore under a replication origin, so that the rows are omitted.
+    // Simulate the restore of a dump. The manual tells operators to restore under a replication
+    // origin, so that the rows are omitted.
     let restoring = new.connect().await;
     let origin = format!("{name}_restore");
     restoring.value(&format!("SELECT pg_replication_origin_create('{origin}')")).await;

@@ -1,7 +1,9 @@
-//! Tests the `mark` setting in WAL mode. The relay sets the status column of processed rows, for applications that read it.
+//! Tests the `mark` setting in WAL mode. The relay sets the status column of processed rows, for
+//! applications that read it.
 //!
-//! The relay's role is named after the database. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
-//! `wait_while_progressing` repeats its closure until that returns `Ok`, and panics if the `Err` value stops changing.
+//! The relay's role is named after the database. `small_unless_soak(a, b)` is `a`, or `b` in a long
+//! soak run. `wait_while_progressing` repeats its closure until that returns `Ok`, and panics if
+//! the `Err` value stops changing.
 
 use serde_json::json;
 
@@ -13,8 +15,9 @@ use crate::support::{
 on_each_postgres!(rows_of_quoted_partitions_are_marked_despite_kills);
 on_postgres!(a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event);
 
-/// The relay recognizes a processed row by the ID of the transaction that wrote it. The two tables cover both sources of that ID:
-/// `public.outbox` has the column `xid`, and the partitioned table has only the system column `xmin`.
+/// The relay recognizes a processed row by the ID of the transaction that wrote it. The two tables
+/// cover both sources of that ID: `public.outbox` has the column `xid`, and the partitioned table
+/// has only the system column `xmin`.
 async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
     let database = Database::create(server, "walmarks").await;
     let sql = database.sql();
@@ -51,7 +54,8 @@ async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
                     SELECT 'sale', n, '{}', n % 2 + 1 FROM generate_series(1, 700) AS n;
                     INSERT INTO outbox (aggregate_type, aggregate_id, payload)
                     SELECT 'order', n, '{}' FROM generate_series(1, 700) AS n"#;
-    // Each turn inserts 1,400 rows but waits for only 1,000 more records, so that the kill can interrupt the relay's work.
+    // Each turn inserts 1,400 rows but waits for only 1,000 more records, so that the kill can
+    // interrupt the relay's work.
     let turns = small_unless_soak(3, 20);
     for turn in 1..=turns {
         let mut relay = Relay::start(&settings);
@@ -61,7 +65,8 @@ async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
     }
 
     let mut relay = Relay::streaming(&settings).await;
-    // The new relay must also mark the rows that the killed relays have delivered, even though no new event arrives.
+    // The new relay must also mark the rows that the killed relays have delivered, even though no
+    // new event arrives.
     wait_for_unmarked_rows(&database, 0).await;
     let ids = reader.read_to_end().iter().map(|it| it.header("id").unwrap().to_owned());
     assert_eq!(ids.collect::<std::collections::HashSet<_>>().len(), turns * 1400);
@@ -107,7 +112,8 @@ async fn a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event(serv
     assert_eq!(relay.log().lines().filter(|line| line.contains("GRANT UPDATE")).count(), 1);
 }
 
-/// Waits until exactly `rows` rows are unmarked, in `public.outbox` and in the partitioned table if that exists.
+/// Waits until exactly `rows` rows are unmarked, in `public.outbox` and in the partitioned table if
+/// that exists.
 async fn wait_for_unmarked_rows(database: &Database, rows: usize) {
     let count_unmarked = match database.sql().value("SELECT to_regclass('\"Sales Ops\".\"OutBox\"')").await {
         Some(_) => "SELECT (SELECT count(*) FROM outbox WHERE processed_at IS NULL)

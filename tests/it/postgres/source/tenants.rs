@@ -1,7 +1,9 @@
-//! Tests streaming from one outbox per tenant schema, selected by a pattern, while tenants are added and dropped.
+//! Tests streaming from one outbox per tenant schema, selected by a pattern, while tenants are
+//! added and dropped.
 //!
-//! The relay's role and its publication are named after the database. The relay prints its events, each with its table's name
-//! (`${@table}`) as the topic. `check` runs `pgoutbox check`, and `findings` returns its results of one severity.
+//! The relay's role and its publication are named after the database. The relay prints its events,
+//! each with its table's name (`${@table}`) as the topic. `check` runs `pgoutbox check`, and
+//! `findings` returns its results of one severity.
 
 use serde_json::{Value, json};
 
@@ -45,7 +47,8 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     sql.run(&insert_sql(1)).await;
     relay.wait_printed(1).await;
 
-    // The documented procedure creates and publishes the table in one transaction. It misses no row and needs no other step.
+    // The documented procedure creates and publishes the table in one transaction. It misses no row
+    // and needs no other step.
     let publish = format!("ALTER PUBLICATION {name} ADD TABLE tenant_2.outbox;");
     sql.run(&format!("BEGIN; {} {publish} {} COMMIT", create_tenant_sql(2), insert_sql(2))).await;
     let events = relay.wait_printed(2).await;
@@ -61,11 +64,13 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
-    // `code_spans` returns the parts of a text that are in backticks. The first one is the command to run.
+    // `code_spans` returns the parts of a text that are in backticks. The first one is the command
+    // to run.
     sql.run(&code_spans(status["fix"].as_str().unwrap())[0]).await;
 
-    // The slot has missed the tenant's first row. The table has no identity or serial column that would keep a backfill in order, so the
-    // relay only warns. The warning's fix requests the backfill, and the relay then prints the event.
+    // The slot has missed the tenant's first row. The table has no identity or serial column that
+    // would keep a backfill in order, so the relay only warns. The warning's fix requests the
+    // backfill, and the relay then prints the event.
     let line = relay.wait_for_log(&["WARN", "cannot be backfilled automatically"]).await;
     let line: Value = serde_json::from_str(&line).unwrap();
     Relay::run_command_line(&settings, &code_spans(line["fix"].as_str().unwrap())[0]);

@@ -7,8 +7,9 @@ use crate::support::{
 
 on_postgres!(leaders_that_change_lose_and_reorder_nothing);
 
-/// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped gracefully, and leads partitions again
-/// after each restart. Broker 0 never stops, so Kafka itself loses none of the events that it accepts while broker 1 is down.
+/// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped
+/// gracefully, and leads partitions again after each restart. Broker 0 never stops, so Kafka itself
+/// loses none of the events that it accepts while broker 1 is down.
 async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     // No other test uses this cluster meanwhile, so its brokers may be stopped.
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
@@ -41,7 +42,8 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
         kafka.wait_leads(/* broker */ 1, &topics).await;
     }
 
-    // `history` lists the events that the workload has committed. `judge_topics` checks that none of them is missing or out of order.
+    // `history` lists the events that the workload has committed. `judge_topics` checks that none
+    // of them is missing or out of order.
     let history = load.stop().await;
     let mut reader = Reader::new(&topics);
     let records = read_all_committed(&history, &mut reader);
@@ -50,8 +52,9 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     assert_eq!(relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await, 0.0);
 }
 
-/// Waits until the topics have 200 more records than `records_seen`, and updates `records_seen`. Each call uses a new reader, because
-/// librdkafka's consumer can deadlock when a broker that it reads from stops.
+/// Waits until the topics have 200 more records than `records_seen`, and updates `records_seen`.
+/// Each call uses a new reader, because librdkafka's consumer can deadlock when a broker that it
+/// reads from stops.
 pub(super) fn wait_for_more_records(topics: &Topics, records_seen: &mut usize) {
     *records_seen = Reader::new(topics).read_count(*records_seen + 200).len();
 }

@@ -1,7 +1,9 @@
-//! Tests that each aggregate's events stay in order within each partition when a topic gains a partition under load.
+//! Tests that each aggregate's events stay in order within each partition when a topic gains a
+//! partition under load.
 //!
-//! A `Workload` writes random events, and returns their *history* when it is stopped. An event's `n` increases within its aggregate.
-//! `judge_topics` runs the *checker*, which compares that history with the records, and reports lost, altered and reordered events.
+//! A `Workload` writes random events, and returns their *history* when it is stopped. An event's
+//! `n` increases within its aggregate. `judge_topics` runs the *checker*, which compares that
+//! history with the records, and reports lost, altered and reordered events.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,9 +14,10 @@ use crate::support::{Database, PrivateKafka, Reader, Record, Relay, Server, Sett
 
 on_postgres!(adding_a_partition_keeps_the_order_within_each_partition);
 
-/// The topic `payment` is created only at the end, so the relay can confirm nothing after the first payment. After a restart, it
-/// therefore redelivers orders that it first sent while their topic had three partitions. Those duplicates may go to another
-/// partition than their originals, and must be in order there too.
+/// The topic `payment` is created only at the end, so the relay can confirm nothing after the first
+/// payment. After a restart, it therefore redelivers orders that it first sent while their topic
+/// had three partitions. Those duplicates may go to another partition than their originals, and
+/// must be in order there too.
 async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "partitions").await;
@@ -49,14 +52,16 @@ async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server
     let history = load.stop().await;
 
     let records = read_all_committed(&history, &mut reader);
-    // Aggregates are expected to move to other partitions, so replace the checker's order check with one per partition.
+    // Aggregates are expected to move to other partitions, so replace the checker's order check
+    // with one per partition.
     let report = judge_topics(&history, records, &topics);
     Report { reordered: Vec::new(), ..report }.assert_clean();
     assert_order_in_partitions(&history, records);
 }
 
-/// Asserts that each aggregate's events are in order within each partition, ignoring duplicates in that partition.
-/// `history` has the committed events, and a delivery's lane is its topic and partition.
+/// Asserts that each aggregate's events are in order within each partition, ignoring duplicates in
+/// that partition. `history` has the committed events, and a delivery's lane is its topic and
+/// partition.
 pub(crate) fn assert_order_in_partitions(history: &History, records: &[Record]) {
     let mut seen = HashSet::new();
     let mut last_number_by_lane_and_aggregate = HashMap::new();

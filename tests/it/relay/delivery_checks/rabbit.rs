@@ -1,16 +1,20 @@
-//! Tests that failures of RabbitMQ connections, brokers and queues lose and reorder no events. Each test runs a random
-//! workload, and the checker then compares its history of committed events with the messages in the queues.
+//! Tests that failures of RabbitMQ connections, brokers and queues lose and reorder no events. Each
+//! test runs a random workload, and the checker then compares its history of committed events with
+//! the messages in the queues.
 //!
-//! The *layout* is the standard set of queues: one for each of the workload's three aggregate types, which is also its
-//! name and routing key. In the *mixed* layout, they are a classic queue, a quorum queue and a stream.
+//! The *layout* is the standard set of queues: one for each of the workload's three aggregate
+//! types, which is also its name and routing key. In the *mixed* layout, they are a classic queue,
+//! a quorum queue and a stream.
 //!
-//! The checker's `judge` functions make the comparison. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
+//! The checker's `judge` functions make the comparison. `small_unless_soak(a, b)` is `a`, or `b` in
+//! a long soak run.
 //!
-//! `EXCHANGE` is the exchange to which the layout's queues are bound, and the relay's RabbitMQ sink is named `tasks`. The
-//! `expected_*` functions tell the checker where an event must arrive. `version.postgres()` is the PostgreSQL server that is tested
-//! together with a RabbitMQ version.
+//! `EXCHANGE` is the exchange to which the layout's queues are bound, and the relay's RabbitMQ sink
+//! is named `tasks`. The `expected_*` functions tell the checker where an event must arrive.
+//! `version.postgres()` is the PostgreSQL server that is tested together with a RabbitMQ version.
 //!
-//! The submodule `sabotaged` proves that the checker detects deliberate bugs in the handling of RabbitMQ's returns and nacks.
+//! The submodule `sabotaged` proves that the checker detects deliberate bugs in the handling of
+//! RabbitMQ's returns and nacks.
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;
@@ -37,7 +41,8 @@ on_rabbitmq!(
     killed_brokers_lose_and_reorder_nothing,
 );
 
-/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and large transactions.
+/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and
+/// large transactions.
 async fn a_correct_relay_passes_the_checker_under_load(version: RabbitVersion) {
     let fixture = Fixture::new(version, "checked").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -70,7 +75,8 @@ async fn killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// The relay detects a hanging broker by its missed heartbeats. A graceful stop closes the connection explicitly.
+/// The relay detects a hanging broker by its missed heartbeats. A graceful stop closes the
+/// connection explicitly.
 async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::from_pool(version).await;
     let fixture = Fixture::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
@@ -95,7 +101,8 @@ async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: Ra
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// In each round, the classic and the quorum queue reject all messages for a while. A stream cannot be made to do so.
+/// In each round, the classic and the quorum queue reject all messages for a while. A stream cannot
+/// be made to do so.
 async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVersion) {
     let fixture = Fixture::new(version, "refusing").await;
     let relay = Relay::streaming(&fixture.settings).await;
@@ -115,7 +122,8 @@ async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVe
     assert!(failed.is_some_and(|count| count > 0.0), "no nack came");
 }
 
-/// Every event goes to a classic queue, a quorum queue and a stream at once, and counts as delivered only when all have it.
+/// Every event goes to a classic queue, a quorum queue and a stream at once, and counts as
+/// delivered only when all have it.
 async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
     const KINDS: [(&str, QueueKind); 3] = [
         ("all-classic", QueueKind::Classic),
@@ -190,7 +198,8 @@ async fn one_relay_to_kafka_and_rabbitmq_loses_and_reorders_nothing(version: Rab
     judge(&history, &deliveries, expected_destinations).assert_clean();
 }
 
-/// Returns how often the relay has reconnected to PostgreSQL. A broker failure must never cause that.
+/// Returns how often the relay has reconnected to PostgreSQL. A broker failure must never cause
+/// that.
 async fn source_reconnects(relay: &Relay) -> f64 {
     relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await
 }
@@ -201,7 +210,8 @@ async fn wait_for_more_messages(reader: &mut RabbitReader, range: std::ops::Rang
     reader.read_count(reader.messages().len() + more).await;
 }
 
-/// An initialized outbox, a virtual host with the layout's queues, and the settings of a relay between them.
+/// An initialized outbox, a virtual host with the layout's queues, and the settings of a relay
+/// between them.
 struct Fixture {
     settings: Settings,
     database: Database,
@@ -214,10 +224,12 @@ impl Fixture {
         Self::with_mixed_layout(version.postgres(), Rabbit::create(version, name_hint)).await
     }
 
-    /// Creates a fixture for a test that restarts the broker. On RabbitMQ 3, a quorum queue replaces the stream, because a
-    /// stream there drops confirmed messages when its leader restarts (docs/sink-reference.md).
+    /// Creates a fixture for a test that restarts the broker. On RabbitMQ 3, a quorum queue
+    /// replaces the stream, because a stream there drops confirmed messages when its leader
+    /// restarts (docs/sink-reference.md).
     async fn for_restarts(version: RabbitVersion, rabbit: Rabbit) -> Self {
-        // Even the newest test broker can be RabbitMQ 3, if the environment variable `AMQP_VERSION` says so.
+        // Even the newest test broker can be RabbitMQ 3, if the environment variable `AMQP_VERSION`
+        // says so.
         let streams_survive_restarts = matches!(version, RabbitVersion::Newest)
             && std::env::var("AMQP_VERSION").unwrap() != "3";
         rabbit.create_layout_of([
@@ -255,8 +267,8 @@ impl Fixture {
         RabbitReader::new(&self.rabbit, Rabbit::layout_queues()).await
     }
 
-    /// Calls `fault` `rounds` times under load, waits for all events, and returns the checker's report. The caller must
-    /// have a relay running after the last round.
+    /// Calls `fault` `rounds` times under load, waits for all events, and returns the checker's
+    /// report. The caller must have a relay running after the last round.
     async fn run_with_faults(
         &self,
         rounds: usize,

@@ -1,14 +1,16 @@
-//! Tests that the checker, which compares the committed events with those in Kafka, detects each sabotage of the relay.
-//! A checker that never fails would prove nothing.
+//! Tests that the checker, which compares the committed events with those in Kafka, detects each
+//! sabotage of the relay. A checker that never fails would prove nothing.
 //!
-//! Running a `Workload` returns the *history* of its events, and `judge_topics` runs the checker on it.
+//! Running a `Workload` returns the *history* of its events, and `judge_topics` runs the checker on
+//! it.
 
 use crate::checker::{Report, Workload, judge_topics};
 use crate::support::{
     Database, PrivateKafka, Reader, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// The relay confirms events while the only broker is suspended, and is killed before the broker acknowledges them.
+/// The relay confirms events while the only broker is suspended, and is killed before the broker
+/// acknowledges them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_confirms_early_loses_events() {
     let kafka = PrivateKafka::from_pool().await;
@@ -23,8 +25,9 @@ async fn a_relay_that_confirms_early_loses_events() {
     relay.kill();
     kafka.signal(broker_index, "CONT");
 
-    // Start a correct relay, and write one more event, with the key `last`. By the time that event arrives, the relay has read everything
-    // that the slot still had, so the events that are missing then count as lost.
+    // Start a correct relay, and write one more event, with the key `last`. By the time that event
+    // arrives, the relay has read everything that the slot still had, so the events that are
+    // missing then count as lost.
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.database.insert("order", "last", /* event number */ 1).await;
     let mut reader = Reader::new(&fixture.topics);
@@ -41,11 +44,12 @@ async fn a_relay_that_skips_a_retry_loses_events() {
     let fixture = Fixture::new(&kafka_brokers(), "skip").await;
     fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let _relay = fixture.start_sabotaged_relay("skip_resend").await;
-    // Deliver one event (number 1 of the aggregate `first`), so that the relay is already using the topic when its size limit is lowered.
+    // Deliver one event (number 1 of the aggregate `first`), so that the relay is already using the
+    // topic when its size limit is lowered.
     fixture.database.insert("order", "first", 1).await;
     Reader::new(&fixture.topics).read_count(1);
-    // `big: 500` adds a transaction with 500 rows per aggregate. Each event fits the new limit, but the broker rejects a batch of
-    // that many, which a correct relay would retry.
+    // `big: 500` adds a transaction with 500 rows per aggregate. Each event fits the new limit, but
+    // the broker rejects a batch of that many, which a correct relay would retry.
     fixture.topics.configure("order", &[("max.message.bytes", "2000")]).await;
     let workload = Workload { types: &["order"], big: 500, ..small_workload() };
     let history = workload.run(&fixture.database).await;
@@ -74,7 +78,8 @@ async fn an_invented_event_is_detected() {
     assert!(!report.unexpected.is_empty(), "{report}");
 }
 
-/// Runs a small workload through a relay with the sabotage named `fault`, and returns the checker's report.
+/// Runs a small workload through a relay with the sabotage named `fault`, and returns the checker's
+/// report.
 async fn report_with_sabotage(fault: &str) -> Report {
     let fixture = Fixture::new(&kafka_brokers(), fault).await;
     let _relay = fixture.start_sabotaged_relay(fault).await;
@@ -110,7 +115,8 @@ impl Fixture {
         relay
     }
 
-    /// Waits until the relay has confirmed all WAL, and compares the topics with the committed events in `history`.
+    /// Waits until the relay has confirmed all WAL, and compares the topics with the committed
+    /// events in `history`.
     async fn report_once_confirmed(&self, history: crate::checker::History) -> Report {
         let end = self.database.wal_end().await;
         self.database.wait_confirmed(end).await;

@@ -1,7 +1,9 @@
-//! Tests that a Kafka connection or replica that silently stops responding causes neither a loss nor a needless redelivery.
+//! Tests that a Kafka connection or replica that silently stops responding causes neither a loss
+//! nor a needless redelivery.
 //!
-//! Each test borrows a Kafka cluster from a pool, for its exclusive use. A `Workload` writes random events of the given aggregate `types`,
-//! and its *history* lists those that it has committed. `wait_for_more_records` waits for 200 further records, and updates the count.
+//! Each test borrows a Kafka cluster from a pool, for its exclusive use. A `Workload` writes random
+//! events of the given aggregate `types`, and its *history* lists those that it has committed.
+//! `wait_for_more_records` waits for 200 further records, and updates the count.
 
 use super::leaders::wait_for_more_records;
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -14,7 +16,8 @@ on_postgres!(a_silently_dropped_connection_is_replaced);
 on_postgres!(a_hanging_replica_causes_no_loss_or_redelivery);
 on_postgres!(a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset);
 
-/// Values of the sink's `producer_expiry`. The sink allows a partition several batches in flight only if the expiry is long.
+/// Values of the sink's `producer_expiry`. The sink allows a partition several batches in flight
+/// only if the expiry is long.
 const EXPIRY_WITH_PIPELINING: &str = "1d";
 const EXPIRY_WITHOUT_PIPELINING: &str = "60s";
 
@@ -22,7 +25,8 @@ const EXPIRY_WITHOUT_PIPELINING: &str = "60s";
 async fn a_silently_dropped_connection_is_replaced(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
-    // This listener advertises a port other than its own. The proxy listens there, so all of the relay's traffic crosses it.
+    // This listener advertises a port other than its own. The proxy listens there, so all of the
+    // relay's traffic crosses it.
     let listener = kafka.brokers_of(KafkaListener::Misadvertised);
     let advertised_port = port(kafka.misadvertised_address());
     let broker_port = port(listener);
@@ -49,14 +53,16 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     assert_eq!(count_redeliveries(&relay).await, 0.0);
 }
 
-/// While an in-sync replica hangs, the leader acknowledges nothing. The relay must wait without replacing its producer.
+/// While an in-sync replica hangs, the leader acknowledges nothing. The relay must wait without
+/// replacing its producer.
 async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     let outcome = deliver_while_a_replica_hangs(server, EXPIRY_WITHOUT_PIPELINING).await;
     assert_eq!(outcome.redeliveries, 0.0, "{:?}", outcome.producer_replacements);
 }
 
-/// A batch can time out just before the leader removes the replica, while the batch behind it succeeds. librdkafka then reports the first
-/// without an offset. That proves no delivery, so the relay must replace its producer and send again. No other reason is acceptable.
+/// A batch can time out just before the leader removes the replica, while the batch behind it
+/// succeeds. librdkafka then reports the first without an offset. That proves no delivery, so the
+/// relay must replace its producer and send again. No other reason is acceptable.
 async fn a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset(server: Server) {
     let outcome = deliver_while_a_replica_hangs(server, EXPIRY_WITH_PIPELINING).await;
     for log_line in &outcome.producer_replacements {
@@ -83,8 +89,9 @@ async fn deliver_while_a_replica_hangs(server: Server, producer_expiry: &str) ->
     let workload = Workload { types: &["order"], ..Workload::endless() };
     // The topic has one partition, which broker 0 leads.
     topics.create_led_by_first("order").await;
-    // The relay sets `request.timeout.ms` to a seventh of the socket timeout, here 500 ms. The leader needs longer than that to remove
-    // the hanging replica from the in-sync replicas, so librdkafka must retry its requests.
+    // The relay sets `request.timeout.ms` to a seventh of the socket timeout, here 500 ms. The
+    // leader needs longer than that to remove the hanging replica from the in-sync replicas, so
+    // librdkafka must retry its requests.
     let settings = Settings::new(&database, &topics)
         .with_kafka_property("socket.timeout.ms", "3500")
         .with("sinks.events.kafka.producer_expiry", producer_expiry);
@@ -114,8 +121,9 @@ async fn deliver_while_a_replica_hangs(server: Server, producer_expiry: &str) ->
     HangOutcome { redeliveries, producer_replacements: replacements.map(str::to_owned).collect() }
 }
 
-/// Counts the events that the relay has passed to librdkafka again, as it does after replacing a producer. Such a redelivery can
-/// cause a duplicate, whereas Kafka deduplicates librdkafka's own retries. The metric calls redelivered events "resent".
+/// Counts the events that the relay has passed to librdkafka again, as it does after replacing a
+/// producer. Such a redelivery can cause a duplicate, whereas Kafka deduplicates librdkafka's own
+/// retries. The metric calls redelivered events "resent".
 async fn count_redeliveries(relay: &Relay) -> f64 {
     let resent = wait_until("the relay's figures", async || {
         relay.metric("pgoutbox_events_resent_total", /* labels */ &[]).await

@@ -1,14 +1,15 @@
 //! Tests that `pgoutbox run` logs which open transactions delay the creation of its slot.
 //! `admin::setup::init` tests the same behavior of `pgoutbox init`.
 //!
-//! The relay's role and the outbox's publication are named after the database. `Settings::bare` configures neither a slot nor a
-//! sink, so the relay prints its events.
+//! The relay's role and the outbox's publication are named after the database. `Settings::bare`
+//! configures neither a slot nor a sink, so the relay prints its events.
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
 on_each_postgres!(run_names_the_transactions_that_its_slot_waits_for);
 
-/// Slot creation waits first for a forgotten prepared transaction in another database, and then for an open transaction.
+/// Slot creation waits first for a forgotten prepared transaction in another database, and then for
+/// an open transaction.
 async fn run_names_the_transactions_that_its_slot_waits_for(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_prepared_transactions", "2")]).await;
     let cluster = postgres.cluster();

@@ -1,11 +1,14 @@
-//! Tests a relay that connects through PgBouncer in transaction mode: polling works, and replication is refused.
+//! Tests a relay that connects through PgBouncer in transaction mode: polling works, and
+//! replication is refused.
 //!
-//! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics` compares that with the
-//! records in Kafka, and `assert_clean` fails if it has found a violation, such as a lost or reordered event.
-//! The argument `"a27"` is only a label in the names of the test's database and topics.
+//! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics`
+//! compares that with the records in Kafka, and `assert_clean` fails if it has found a violation,
+//! such as a lost or reordered event. The argument `"a27"` is only a label in the names of the
+//! test's database and topics.
 //!
-//! A `PolledOutbox` is an outbox that is initialized for polling, with its topics and the relay's settings. `init` and `check` run
-//! the commands of those names. A `Cluster` opens connections to an address, which here is the pooler's.
+//! A `PolledOutbox` is an outbox that is initialized for polling, with its topics and the relay's
+//! settings. `init` and `check` run the commands of those names. A `Cluster` opens connections to
+//! an address, which here is the pooler's.
 
 use std::time::Duration;
 
@@ -21,11 +24,13 @@ on_postgres!(
     replication_through_a_pooler_is_refused
 );
 
-/// The parameters that the relay must not leave changed on a server connection that other clients share.
+/// The parameters that the relay must not leave changed on a server connection that other clients
+/// share.
 const SHARED_SETTINGS: [&str; 5] =
     ["search_path", "statement_timeout", "lock_timeout", "synchronous_commit", "jit"];
 
-/// The relay shares the pooler's server connections with other clients, and is killed once under load.
+/// The relay shares the pooler's server connections with other clients, and is killed once under
+/// load.
 async fn polling_through_a_pooler_loses_nothing_and_leaks_no_settings(server: Server) {
     let outbox = PolledOutbox::create(server, "a27").await;
     let database = &outbox.database;
@@ -66,7 +71,8 @@ async fn polling_through_a_pooler_loses_nothing_and_leaks_no_settings(server: Se
     assert_no_settings_leaked(database, &cluster).await;
 }
 
-/// In WAL mode, the relay's SQL session parameters would leak to the pooler's other clients, so `check` and `run` fail.
+/// In WAL mode, the relay's SQL session parameters would leak to the pooler's other clients, so
+/// `check` and `run` fail.
 async fn replication_through_a_pooler_is_refused(server: Server) {
     let database = Database::create(server, "a27").await;
     database.create_outbox().await;

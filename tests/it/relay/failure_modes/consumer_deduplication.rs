@@ -1,6 +1,7 @@
-//! Tests the inbox, a table with which consumers deduplicate messages. A handler calls `pgoutbox.claim(consumer, id)` in
-//! its transaction, and gets true only if the message is new. A redelivered message must take effect once, and a message
-//! whose handler failed must be handled again.
+//! Tests the inbox, a table with which consumers deduplicate messages. A handler calls
+//! `pgoutbox.claim(consumer, id)` in its transaction, and gets true only if the message is new. A
+//! redelivered message must take effect once, and a message whose handler failed must be handled
+//! again.
 
 use std::sync::Arc;
 
@@ -18,10 +19,12 @@ on_postgres!(a_duplicate_is_handled_again_after_its_claim_is_cleaned);
 
 const CONCURRENT_DELIVERIES: usize = 100;
 
-/// Claims the message `m` for the consumer `billing`. The result is `t` if it is new, and `f` for a duplicate.
+/// Claims the message `m` for the consumer `billing`. The result is `t` if it is new, and `f` for a
+/// duplicate.
 const CLAIM_SQL: &str = "SELECT pgoutbox.claim('billing', 'm')";
 
-/// All handlers claim the ID of one event that the relay has delivered, and the relay reports the duplicates.
+/// All handlers claim the ID of one event that the relay has delivered, and the relay reports the
+/// duplicates.
 async fn concurrent_duplicates_take_effect_once(server: Server) {
     let database = Arc::new(Database::create(server, /* name hint */ "a32").await);
     database.create_outbox().await;
@@ -68,7 +71,8 @@ async fn concurrent_duplicates_take_effect_once(server: Server) {
     );
 }
 
-/// A second handler waits for the first one's transaction, and gets the message when that rolls back.
+/// A second handler waits for the first one's transaction, and gets the message when that rolls
+/// back.
 async fn a_rollback_releases_the_claim(server: Server) {
     let (database, [first, second]) = database_with_inbox(server).await;
     first.run("BEGIN").await;
@@ -99,10 +103,12 @@ async fn each_consumer_handles_a_message_once(server: Server) {
     }
 }
 
-/// `clean_inbox` works through the whole table in many small transactions, and deletes only the expired claims.
+/// `clean_inbox` works through the whole table in many small transactions, and deletes only the
+/// expired claims.
 async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server) {
     let (_database, [sql, other]) = database_with_inbox(server).await;
-    // The claim of message `n` is `n % 30` days old, so half of the 30,000 claims are at most 14 days old.
+    // The claim of message `n` is `n % 30` days old, so half of the 30,000 claims are at most 14
+    // days old.
     sql.run(
         "INSERT INTO pgoutbox.inbox SELECT 'billing', n, now() - n % 30 * interval '1 day'
          FROM generate_series(1, 30000) AS n",
@@ -116,7 +122,8 @@ async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server)
         sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
     sql.run("CALL pgoutbox.clean_inbox('14 days 1 hour')").await;
     let xid_after = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
-    // Reading `xid_after` takes one transaction ID, so a cleanup in a single transaction would give a difference of 2.
+    // Reading `xid_after` takes one transaction ID, so a cleanup in a single transaction would give
+    // a difference of 2.
     assert!(xid_after - xid_before > 2, "all in one transaction");
     other.run("COMMIT").await;
 
@@ -128,7 +135,8 @@ async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server)
         sql.rows(remaining_and_expired).await[0],
         ["15001", "0"].map(|it| Some(it.to_owned()))
     );
-    // The claim of message 29 was 29 days old and is deleted, so that message counts as new. The claim of message 14 remains.
+    // The claim of message 29 was 29 days old and is deleted, so that message counts as new. The
+    // claim of message 14 remains.
     for (id, is_new) in [("29", "t"), ("14", "f")] {
         let claim = format!("SELECT pgoutbox.claim('billing', '{id}')");
         assert_eq!(sql.value(&claim).await.unwrap(), is_new, "{id}");

@@ -1,7 +1,9 @@
-//! Tests a failover to a standby that lacks the slot. The relay must refuse to start, because a new slot would skip events.
+//! Tests a failover to a standby that lacks the slot. The relay must refuse to start, because a new
+//! slot would skip events.
 //!
-//! `Refusal::from_run` runs a relay that must exit with an error, and returns that error and its fix. The slot is named after the
-//! database. `deduplicated_texts` returns the payloads of Kafka records, without the duplicates.
+//! `Refusal::from_run` runs a relay that must exit with an error, and returns that error and its
+//! fix. The slot is named after the database. `deduplicated_texts` returns the payloads of Kafka
+//! records, without the duplicates.
 
 use std::collections::HashSet;
 
@@ -12,8 +14,8 @@ use crate::support::{
 
 on_postgres!(a_failover_without_the_slot_halts_until_it_is_recovered);
 
-/// Ten events are delivered, five are committed while the relay is stopped, and five more after the promotion.
-/// After the one command in the relay's fix, all twenty must be in the topic.
+/// Ten events are delivered, five are committed while the relay is stopped, and five more after the
+/// promotion. After the one command in the relay's fix, all twenty must be in the topic.
 async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server) {
     let mut primary = PrivatePostgres::start(server, /* settings */ &[]).await;
     let standby = primary.start_standby(/* settings */ &[]).await;
@@ -50,7 +52,8 @@ async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server)
     standby.promote().await;
     insert_events(&promoted, 16..=20).await;
 
-    // The error says on which server and timeline, and at which position, the lost slot was created.
+    // The error says on which server and timeline, and at which position, the lost slot was
+    // created.
     let url = database.relay_url_at(standby.cluster().port());
     let settings = settings.with("source.postgres.url", url);
     let system_identifier = system_identifier.unwrap();
@@ -80,7 +83,8 @@ async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server)
     let texts: HashSet<&str> = deduplicated_texts(all).into_iter().collect();
     assert_eq!(texts, expected_payloads.iter().map(String::as_str).collect());
 
-    // The recovery may redeliver the first ten events. Each duplicate must equal its original, so consumers can detect it.
+    // The recovery may redeliver the first ten events. Each duplicate must equal its original, so
+    // consumers can detect it.
     for record in &all[10..] {
         let original = all.iter().find(|it| it.header("id") == record.header("id")).unwrap();
         assert_eq!((&original.key, &original.value), (&record.key, &record.value));

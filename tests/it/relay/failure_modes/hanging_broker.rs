@@ -1,8 +1,10 @@
-//! Tests that the replication connection survives many periods of `wal_sender_timeout` without progress, whether the
-//! broker hangs or the server is idle. While the broker hangs, the relay's memory must stay bounded.
+//! Tests that the replication connection survives many periods of `wal_sender_timeout` without
+//! progress, whether the broker hangs or the server is idle. While the broker hangs, the relay's
+//! memory must stay bounded.
 //!
-//! A *soak run* is the long variant of the tests, in which `small_unless_soak` returns its second argument.
-//! `check_during_status_updates` repeats a check until the relay has sent the given number of further status updates to PostgreSQL.
+//! A *soak run* is the long variant of the tests, in which `small_unless_soak` returns its second
+//! argument. `check_during_status_updates` repeats a check until the relay has sent the given
+//! number of further status updates to PostgreSQL.
 
 use crate::support::{
     Database, PrivateKafka, PrivatePostgres, Reader, Relay, Server, Settings, Topics,
@@ -16,7 +18,8 @@ on_postgres!(
 
 const WAL_SENDER_TIMEOUT: &str = "2s";
 
-/// Returns how many status updates span four timeouts, or twelve in a soak run. The relay sends four per timeout.
+/// Returns how many status updates span four timeouts, or twelve in a soak run. The relay sends
+/// four per timeout.
 fn status_updates_to_observe() -> usize {
     small_unless_soak(16, 48)
 }
@@ -24,8 +27,8 @@ fn status_updates_to_observe() -> usize {
 /// At 2 kB each, these rows are twice the size of the default window of 16 MiB.
 const BACKLOG_ROWS: usize = 16_000;
 
-/// The peak memory that a relay with default settings may use: the window, the Kafka client's copy of it, and a small
-/// overhead per event.
+/// The peak memory that a relay with default settings may use: the window, the Kafka client's copy
+/// of it, and a small overhead per event.
 const MAX_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The only broker is suspended for several timeouts, while the backlog exceeds the window.
@@ -61,8 +64,8 @@ impl Fixture {
         Self { relay: Relay::streaming(&settings).await, topics, database }
     }
 
-    /// Writes the backlog in ten transactions. Asserts that for several timeouts, the relay keeps its connection and
-    /// confirms none of them.
+    /// Writes the backlog in ten transactions. Asserts that for several timeouts, the relay keeps
+    /// its connection and confirms none of them.
     async fn write_backlog_and_assert_relay_waits(&self) {
         let database = &self.database;
         let original_pid = database.walsender().await.unwrap().pid;
@@ -109,7 +112,8 @@ impl Fixture {
     }
 }
 
-/// The private server writes nothing at all. The relay must not mistake that silence for a broken connection.
+/// The private server writes nothing at all. The relay must not mistake that silence for a broken
+/// connection.
 async fn an_idle_server_causes_no_reconnect(server: Server) {
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a07i").await;

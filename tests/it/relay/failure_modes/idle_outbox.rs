@@ -1,4 +1,5 @@
-//! Tests that the slot of an idle outbox does not retain the WAL that other tables and databases write.
+//! Tests that the slot of an idle outbox does not retain the WAL that other tables and databases
+//! write.
 //!
 //! Strings such as `a01a` only become part of the names of a test's database and topics.
 
@@ -25,8 +26,8 @@ async fn the_slot_advances_while_another_database_is_busy(server: Server) {
     idle.assert_releases_wal_written_by(busy.sql()).await;
 }
 
-/// With `wal_sender_timeout = 0`, the server never asks for a reply, so the relay must report its position unprompted. The relay's
-/// role is named after the database.
+/// With `wal_sender_timeout = 0`, the server never asks for a reply, so the relay must report its
+/// position unprompted. The relay's role is named after the database.
 async fn the_slot_advances_without_a_wal_sender_timeout(server: Server) {
     let database = Database::create(server, "a01c").await;
     let setting = format!("ALTER ROLE {} SET wal_sender_timeout = 0", database.name());
@@ -35,7 +36,8 @@ async fn the_slot_advances_without_a_wal_sender_timeout(server: Server) {
     idle.assert_releases_wal_written_by(idle.database.sql()).await;
 }
 
-/// Keepalives report ever later positions, but the relay must not confirm them while an earlier event is in flight.
+/// Keepalives report ever later positions, but the relay must not confirm them while an earlier
+/// event is in flight.
 async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "a01d").await;
@@ -94,14 +96,15 @@ impl IdleRelay {
         Self { _relay: Relay::streaming(&settings).await, topics, database }
     }
 
-    /// Writes unrelated WAL through the connection `busy`, waits until the slot has released it, and asserts that the
-    /// relay has sent nothing.
+    /// Writes unrelated WAL through the connection `busy`, waits until the slot has released it,
+    /// and asserts that the relay has sent nothing.
     async fn assert_releases_wal_written_by(&self, busy: &Sql) {
         write_unrelated_wal(busy).await;
         let written = self.database.wal_end().await;
         self.database.wait_confirmed(written).await;
 
-        // The slot must have moved past that WAL, and retain less than 64 MiB. Checkpoints let `restart_lsn` advance.
+        // The slot must have moved past that WAL, and retain less than 64 MiB. Checkpoints let
+        // `restart_lsn` advance.
         let is_released = format!(
             "SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) < 64 * 1024 * 1024
              FROM pg_replication_slots WHERE slot_name = '{}' AND restart_lsn > '{written}'",

@@ -1,8 +1,10 @@
-//! Tests that the relay reports an illegal Kafka topic name without sending its event, and never merges two aggregate
-//! types into one topic. The relays are configured to halt instead of parking. Each event has a number in its payload.
+//! Tests that the relay reports an illegal Kafka topic name without sending its event, and never
+//! merges two aggregate types into one topic. The relays are configured to halt instead of parking.
+//! Each event has a number in its payload.
 //!
-//! `database.insert` takes the aggregate type, the key and the event's number, whereas `fixture.insert` takes the event type first.
-//! A topic's name consists of a prefix that is unique to the test, and a *suffix*, which the route takes from the event.
+//! `database.insert` takes the aggregate type, the key and the event's number, whereas
+//! `fixture.insert` takes the event type first. A topic's name consists of a prefix that is unique
+//! to the test, and a *suffix*, which the route takes from the event.
 
 use std::collections::BTreeSet;
 
@@ -21,18 +23,21 @@ on_postgres!(
     an_illegal_topic_name_ends_a_relay_that_exits_on_halt,
 );
 
-/// The relay sends several status updates per timeout, so a short one speeds up the checks that wait for those updates.
+/// The relay sends several status updates per timeout, so a short one speeds up the checks that
+/// wait for those updates.
 const WAL_SENDER_TIMEOUT: &str = "4s";
 
 /// This key and [`OTHER_KEY`] go to different partitions of a topic that has four.
 const KEY: &str = "ord-1001";
 const OTHER_KEY: &str = "ord-1002";
 
-/// Each illegal name is logged with its event's ID, and the event is not sent. Events with legal names are still
-/// delivered, including the longest possible name and names that differ only in case.
+/// Each illegal name is logged with its event's ID, and the event is not sent. Events with legal
+/// names are still delivered, including the longest possible name and names that differ only in
+/// case.
 async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
     let mut fixture = Fixture::new(server, "${aggregate_type}").await;
-    // Kafka allows 249 characters. The test's topic prefix has more than nine, so a suffix of 240 is too long.
+    // Kafka allows 249 characters. The test's topic prefix has more than nine, so a suffix of 240
+    // is too long.
     let too_long = "x".repeat(240);
     let longest = "x".repeat(249 - fixture.topics.prefix().len());
     let illegal = ["Dont care", "order/line", "Größe", &too_long];
@@ -106,8 +111,9 @@ async fn dot_and_dot_dot_are_illegal_topic_names(server: Server) {
     fixture.wait_halted_by(0..2).await;
 }
 
-/// An event with an illegal topic name has no known destination, so all later events of its ordering key must wait. A corrected
-/// route may send the event to the same topic as those later events, where it must come first.
+/// An event with an illegal topic name has no known destination, so all later events of its
+/// ordering key must wait. A corrected route may send the event to the same topic as those later
+/// events, where it must come first.
 async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
     let mut fixture = Fixture::new(server, "${type}").await;
     fixture.topics.create("made", /* partitions */ 4, /* replicas */ 1, &[]).await;
@@ -119,7 +125,8 @@ async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
 
     relay.wait_state("halted").await;
     fixture.wait_halted_by(1..2).await;
-    // The keys are in different partitions, which the reader may read in any order, so wait for a record of each.
+    // The keys are in different partitions, which the reader may read in any order, so wait for a
+    // record of each.
     fixture.reader.read_until("both keys", |records| {
         let is_there =
             |key: &str| records.iter().any(|record| record.key.as_deref() == Some(key.as_bytes()));
@@ -135,7 +142,8 @@ async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
     assert_eq!(fixture.delivered_numbers_of_key(), [0, 1, 2]);
 }
 
-/// In Kafka, the names `a.b` and `a_b` collide, so only one can exist. It must not receive the other's events.
+/// In Kafka, the names `a.b` and `a_b` collide, so only one can exist. It must not receive the
+/// other's events.
 async fn colliding_topic_names_are_not_merged(server: Server) {
     let mut fixture = Fixture::new(server, "${aggregate_type}").await;
     fixture.topics.create("a.b", /* partitions */ 1, /* replicas */ 1, &[]).await;
@@ -162,7 +170,8 @@ async fn colliding_topic_names_are_not_merged(server: Server) {
     fixture.assert_delivered("a_b", &[1]);
 }
 
-/// With `on_halt: exit`, the relay logs the event's ID and topic name, and exits without confirming the event.
+/// With `on_halt: exit`, the relay logs the event's ID and topic name, and exits without confirming
+/// the event.
 async fn an_illegal_topic_name_ends_a_relay_that_exits_on_halt(server: Server) {
     let mut fixture = Fixture::new(server, "${aggregate_type}").await;
     fixture.settings = fixture.settings.with("on_halt", "exit");
@@ -184,7 +193,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates an outbox whose only route builds the topic name from the test's unique prefix and `template`.
+    /// Creates an outbox whose only route builds the topic name from the test's unique prefix and
+    /// `template`.
     async fn new(server: Server, template: &str) -> Self {
         let database = Database::create(server, /* name hint */ "a23").await;
         database.create_outbox().await;
@@ -195,7 +205,8 @@ impl Fixture {
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT)
             .with("routes.0.topic", topic);
         Relay::init(&settings, &database.admin_url());
-        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+        // The witness slot is a second slot, from which the test reads the end LSN of each
+        // transaction.
         database.create_witness_slot().await;
         let reader = Reader::new(&topics);
         Self { settings, reader, topics, database }
@@ -230,7 +241,8 @@ impl Fixture {
         ids
     }
 
-    /// Waits until `pgoutbox parked list` gives a rejection reason for exactly the events with these numbers.
+    /// Waits until `pgoutbox parked list` gives a rejection reason for exactly the events with
+    /// these numbers.
     async fn wait_halted_by(&self, numbers: std::ops::Range<u32>) {
         let expected = self.event_ids(numbers).await;
         // `Err` means "not yet". The wait times out only if the value in it stops changing.
@@ -244,7 +256,8 @@ impl Fixture {
         .await;
     }
 
-    /// Waits for the events with the `expected` numbers, and asserts that the topic has only those, in order.
+    /// Waits for the events with the `expected` numbers, and asserts that the topic has only those,
+    /// in order.
     fn assert_delivered(&mut self, suffix: &str, expected: &[u32]) {
         let topic = self.topics.name(suffix);
         let of_topic = |records: &[crate::support::Record]| -> Vec<_> {

@@ -1,11 +1,12 @@
-//! Tests that the relay sends each key to the same partition as Kafka's Java client does, so that a key stays in one
-//! partition when both produce to a topic.
+//! Tests that the relay sends each key to the same partition as Kafka's Java client does, so that a
+//! key stays in one partition when both produce to a topic.
 
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
 in_fast_suite!(keys_go_to_the_same_partitions_as_with_the_java_client);
 
-/// Each key, with the partition that Java's murmur2 partitioner chooses for it in each of [`TOPICS`].
+/// Each key, with the partition that Java's murmur2 partitioner chooses for it in each of
+/// [`TOPICS`].
 const EXPECTED_PARTITIONS: [(&str, [i32; 3]); 7] = [
     ("ord-1001", [2, 0, 6]),
     ("ord-1002", [0, 2, 8]),

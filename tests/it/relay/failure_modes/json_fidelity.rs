@@ -1,5 +1,6 @@
-//! Tests that JSON which a typical parser would alter or reject stays unchanged wherever the relay inspects or embeds it.
-//! The test uses the stdout sink; `routing::events::messages` covers the brokers.
+//! Tests that JSON which a typical parser would alter or reject stays unchanged wherever the relay
+//! inspects or embeds it. The test uses the stdout sink; `routing::events::messages` covers the
+//! brokers.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,8 @@ use crate::support::{Database, Relay, Server, Settings};
 
 on_each_postgres!(json_stays_unchanged_wherever_the_relay_inspects_it);
 
-/// This has a duplicate key, numbers beyond `u64` and `f64`, a trailing zero, uneven spacing, a lone surrogate and a NUL.
+/// This has a duplicate key, numbers beyond `u64` and `f64`, a trailing zero, uneven spacing, a
+/// lone surrogate and a NUL.
 const EDGE_CASE_JSON: &str =
     r#"{"n":18446744073709551623, "n" : 1.10,"e":1E400, "s":["\ud800", "\u0000", "😀"]}"#;
 
@@ -34,7 +36,8 @@ async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
         route.as_object_mut().unwrap().extend(route_options.as_object().unwrap().clone());
         route
     };
-    // This relay prints its events through the sink `out`. In a template, the filter `|json` embeds a column's text as JSON.
+    // This relay prints its events through the sink `out`. In a template, the filter `|json` embeds
+    // a column's text as JSON.
     let settings = Settings::stdout(&database)
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with(
@@ -89,7 +92,8 @@ async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
         }
     }
 
-    // A string payload with a lone surrogate has no UTF-8 form. The relay must report it, not drop or alter it.
+    // A string payload with a lone surrogate has no UTF-8 form. The relay must report it, not drop
+    // or alter it.
     let lone_surrogate = r#"{"aggregate_type": "a", "payload": "\ud800"}"#;
     sql.run(&format!("SELECT pg_logical_emit_message(true, 'outbox', $t${lone_surrogate}$t$)"))
         .await;

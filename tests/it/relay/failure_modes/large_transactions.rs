@@ -1,11 +1,12 @@
-//! Tests that a huge transaction is delivered in bounded memory, and is confirmed only after Kafka has acknowledged its
-//! last row. The RabbitMQ version of these tests shares the helpers that write the rows.
+//! Tests that a huge transaction is delivered in bounded memory, and is confirmed only after Kafka
+//! has acknowledged its last row. The RabbitMQ version of these tests shares the helpers that write
+//! the rows.
 //!
-//! The transaction has 60,000 rows, which is twice the size of the window. In a soak run (`PGOUTBOX_SOAK`), it has a
-//! million rows and `wal_sender_timeout` is longer.
+//! The transaction has 60,000 rows, which is twice the size of the window. In a soak run
+//! (`PGOUTBOX_SOAK`), it has a million rows and `wal_sender_timeout` is longer.
 //!
-//! `database.transaction` commits its statements together, and returns the LSN at which that commit ends. A string such as `a17i` is
-//! only a label in the names of the test's database and topics.
+//! `database.transaction` commits its statements together, and returns the LSN at which that commit
+//! ends. A string such as `a17i` is only a label in the names of the test's database and topics.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -35,10 +36,12 @@ const KEY_COUNT: u64 = 100;
 /// How many records to read between two checks of the confirmed position.
 const RECORDS_PER_CHECK: u64 = 5000;
 
-/// The relay is killed halfway through the transaction. The next relay reads it again from the start.
+/// The relay is killed halfway through the transaction. The next relay reads it again from the
+/// start.
 async fn a_crash_within_a_huge_transaction_loses_nothing(server: Server) {
     let mut fixture = Fixture::new(server, "a17i").await;
-    // Rows are numbered from 0. The last row has the event type `last`, and all others have `happened`.
+    // Rows are numbered from 0. The last row has the event type `last`, and all others have
+    // `happened`.
     let last = fixture.rows - 1;
     let statements = format!(
         "{};
@@ -49,8 +52,8 @@ async fn a_crash_within_a_huge_transaction_loses_nothing(server: Server) {
     );
     let transaction_end = fixture.database.transaction(&statements).await;
 
-    // The first relay has no route for the last row. It therefore cannot finish the transaction before it is killed, however slowly
-    // the test reads the topic.
+    // The first relay has no route for the last row. It therefore cannot finish the transaction
+    // before it is killed, however slowly the test reads the topic.
     let without_last = fixture.settings.clone().with("routes.0.match.event_type", "happened");
     let mut relay = Relay::start(&without_last);
     fixture.read_rows(fixture.rows / 2, transaction_end).await;
@@ -62,8 +65,9 @@ async fn a_crash_within_a_huge_transaction_loses_nothing(server: Server) {
     fixture.read_all(&relay, transaction_end).await;
 }
 
-/// `COPY` writes many rows in one WAL record, so they share an LSN. All of them are acknowledged, but a final row with
-/// an illegal topic name halts the relay, so the transaction must stay unconfirmed.
+/// `COPY` writes many rows in one WAL record, so they share an LSN. All of them are acknowledged,
+/// but a final row with an illegal topic name halts the relay, so the transaction must stay
+/// unconfirmed.
 async fn a_huge_copy_is_not_confirmed_before_its_last_row(server: Server) {
     let mut fixture = Fixture::new(server, "a17c").await;
     let transaction_end = fixture
@@ -106,12 +110,13 @@ pub(super) fn insert_rows_sql(numbers: RangeInclusive<u64>) -> String {
     )
 }
 
-/// Returns a `COPY` of the same rows as [`insert_rows_sql`]. It supplies the IDs, because the column's volatile default
-/// would make PostgreSQL write one WAL record per row.
+/// Returns a `COPY` of the same rows as [`insert_rows_sql`]. It supplies the IDs, because the
+/// column's volatile default would make PostgreSQL write one WAL record per row.
 pub(super) fn copy_rows_sql(numbers: RangeInclusive<u64>) -> String {
     let (first, last) = numbers.into_inner();
-    // This shell command prints one tab-separated row per number: a UUID derived from the number, the aggregate type,
-    // the key, the event type, and a payload with the number and 480 bytes of padding.
+    // This shell command prints one tab-separated row per number: a UUID derived from the number,
+    // the aggregate type, the key, the event type, and a payload with the number and 480 bytes
+    // of padding.
     let rows = format!(
         r#"seq {first} {last} | awk "{{ printf \"%08x-0000-4000-8000-000000000000\\torder\\t%d\\thappened\\t{{\\\"n\\\": %d, \\\"p\\\": \\\"{}\\\"}}\\n\", \$1, \$1 % {KEY_COUNT}, \$1 }}""#,
         "x".repeat(480),
@@ -119,7 +124,8 @@ pub(super) fn copy_rows_sql(numbers: RangeInclusive<u64>) -> String {
     format!("COPY outbox (id, aggregate_type, aggregate_id, type, payload) FROM PROGRAM $${rows}$$")
 }
 
-/// An outbox whose large transaction goes to the topic `order`, while small transactions go to `payment`.
+/// An outbox whose large transaction goes to the topic `order`, while small transactions go to
+/// `payment`.
 struct Fixture {
     background_writer: BackgroundWriter,
     /// How many order events the large transaction has.
@@ -144,7 +150,8 @@ impl Fixture {
             .halting()
             .with("source.postgres.wal_sender_timeout", timeout);
         Relay::init(&settings, &database.admin_url());
-        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+        // The witness slot is a second slot, from which the test reads the end LSN of each
+        // transaction.
         database.create_witness_slot().await;
         let reader = Reader::new(&topics);
         let background_writer = BackgroundWriter::start(database.connect().await);
@@ -163,11 +170,12 @@ impl Fixture {
         Relay::streaming(&self.settings).await
     }
 
-    /// Reads until `rows` distinct rows of the large transaction have arrived, and asserts that it is not confirmed
-    /// before all of its rows are in Kafka.
+    /// Reads until `rows` distinct rows of the large transaction have arrived, and asserts that it
+    /// is not confirmed before all of its rows are in Kafka.
     async fn read_rows(&mut self, rows: u64, transaction_end: Lsn) {
         while self.seen.orders < rows {
-            // Read the position before the topic, so that everything it confirms must already be in the topic.
+            // Read the position before the topic, so that everything it confirms must already be in
+            // the topic.
             let confirmed = self.database.confirmed().await.unwrap();
             let batch_size = RECORDS_PER_CHECK.min(rows - self.seen.orders) as usize;
             self.reader.read_until("more rows", |records| records.len() >= batch_size);
@@ -187,7 +195,8 @@ impl Fixture {
         }
     }
 
-    /// Reads the rest of the large transaction and all small ones, and asserts that the relay never reconnected.
+    /// Reads the rest of the large transaction and all small ones, and asserts that the relay never
+    /// reconnected.
     async fn read_all(&mut self, relay: &Relay, transaction_end: Lsn) {
         let walsender_pid = self.database.walsender().await.unwrap().pid;
         self.read_rows(self.rows, transaction_end).await;
@@ -215,19 +224,22 @@ fn assert_memory_bounded(relay: &Relay) {
     assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
 }
 
-/// Checks the order of the records and counts the distinct ones, because there are too many to keep in memory.
+/// Checks the order of the records and counts the distinct ones, because there are too many to keep
+/// in memory.
 #[derive(Default)]
 struct SeenEvents {
     /// Maps each key of the large transaction to the row number that must arrive next.
     next_number_by_key: HashMap<u64, u64>,
     /// The number of distinct rows of the large transaction.
     orders: u64,
-    /// The number of distinct payments. They are numbered from 0, so this is also the number that must arrive next.
+    /// The number of distinct payments. They are numbered from 0, so this is also the number that
+    /// must arrive next.
     payments: u64,
 }
 
 impl SeenEvents {
-    /// Counts `record` unless it is a duplicate. A number above the expected one means a lost or reordered event.
+    /// Counts `record` unless it is a duplicate. A number above the expected one means a lost or
+    /// reordered event.
     fn check_and_count(&mut self, topics: &Topics, record: &Record) {
         let value: Value = serde_json::from_str(record.text()).unwrap();
         let n = value["n"].as_u64().unwrap();
@@ -249,7 +261,8 @@ impl SeenEvents {
     }
 }
 
-/// A task that keeps committing single `payment` events of one key, numbered from 0, in its own SQL session.
+/// A task that keeps committing single `payment` events of one key, numbered from 0, in its own SQL
+/// session.
 pub(super) struct BackgroundWriter {
     stop: Arc<AtomicBool>,
     /// The task returns how many events it wrote. This is `None` once it has been stopped.
@@ -257,8 +270,9 @@ pub(super) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    /// Except in a soak run, the writer slows down after this many rows, for the sake of the RabbitMQ test. The rows share one key
-    /// and are sent in order, so on a busy machine the relay could not deliver them as fast as they are written.
+    /// Except in a soak run, the writer slows down after this many rows, for the sake of the
+    /// RabbitMQ test. The rows share one key and are sent in order, so on a busy machine the
+    /// relay could not deliver them as fast as they are written.
     const FULL_PACE_ROWS: u64 = 1000;
 
     pub(super) fn start(sql: Sql) -> Self {

@@ -1,7 +1,9 @@
-//! Tests that polling misses no *late* row: one that commits after a row with a higher sequence number.
+//! Tests that polling misses no *late* row: one that commits after a row with a higher sequence
+//! number.
 //!
-//! A `PolledOutbox` is initialized for polling, and numbers its rows in the column `seq`. Strings such as `a05` only become
-//! part of its name. `small_unless_soak` returns its first value in a normal run, and its second in the long soak run.
+//! A `PolledOutbox` is initialized for polling, and numbers its rows in the column `seq`. Strings
+//! such as `a05` only become part of its name. `small_unless_soak` returns its first value in a
+//! normal run, and its second in the long soak run.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -12,19 +14,22 @@ use crate::support::{Reader, Record, Relay, Server, Sql, deduplicated_texts, sma
 
 on_postgres!(a_late_row_is_sent_and_delays_no_other, concurrent_writers_lose_and_reorder_nothing);
 
-/// An uncommitted row delays no other row. It is sent once it commits, and never if it is rolled back.
+/// An uncommitted row delays no other row. It is sent once it commits, and never if it is rolled
+/// back.
 async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
     let outbox = PolledOutbox::create(server, "a05").await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let mut reader = Reader::new(&outbox.topics);
 
-    // The first turn writes events 0 to 2, and commits event 0 late. The second writes 10 to 12, and rolls 10 back.
+    // The first turn writes events 0 to 2, and commits event 0 late. The second writes 10 to 12,
+    // and rolls 10 back.
     for (turn, commit_or_rollback) in ["COMMIT", "ROLLBACK"].into_iter().enumerate() {
         let first = u32::try_from(turn * 10).unwrap();
         let late_writer = outbox.database.connect().await;
         late_writer.run("BEGIN").await;
         late_writer.run(&insert_event_sql(first)).await;
-        // The arguments are the aggregate type, the key and the event's number. The late row has the key `a`.
+        // The arguments are the aggregate type, the key and the event's number. The late row has
+        // the key `a`.
         outbox.database.insert("order", "b", first + 1).await;
         reader.read_until("the row that was committed first", |all| {
             deduplicated_texts(all).contains(&&*payload_of(first + 1))
@@ -44,12 +49,14 @@ async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
     assert_eq!(texts, [0, 1, 2, 11, 12].map(payload_of).into());
 }
 
-/// Many writers commit out of sequence order. No event may be missing, and each key must keep its order.
+/// Many writers commit out of sequence order. No event may be missing, and each key must keep its
+/// order.
 async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     let outbox = PolledOutbox::create(server, "a05w").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     let writers = small_unless_soak(40, 200);
-    // Until it is stopped, each writer starts a transaction every 100 ms, with 1 to 3 rows for each aggregate that it touches.
+    // Until it is stopped, each writer starts a transaction every 100 ms, with 1 to 3 rows for each
+    // aggregate that it touches.
     let workload = Workload {
         writers,
         aggregates: writers,
@@ -62,7 +69,8 @@ async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     tokio::time::sleep(Duration::from_secs(small_unless_soak(5, 60))).await;
     let history = load.stop().await;
 
-    // `history` lists the events that the writers have committed. Wait for their records, and assert that none is missing or out of order.
+    // `history` lists the events that the writers have committed. Wait for their records, and
+    // assert that none is missing or out of order.
     let mut reader = Reader::new(&outbox.topics);
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();

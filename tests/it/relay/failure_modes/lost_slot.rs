@@ -1,8 +1,9 @@
-//! Tests that after PostgreSQL has invalidated the slot and removed its WAL, the one command in the relay's fix recovers
-//! every undelivered event.
+//! Tests that after PostgreSQL has invalidated the slot and removed its WAL, the one command in the
+//! relay's fix recovers every undelivered event.
 //!
-//! A `Workload` writes random events, and returns their *history* when it is stopped. `judge_topics` compares that history with the
-//! records in Kafka. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
+//! A `Workload` writes random events, and returns their *history* when it is stopped.
+//! `judge_topics` compares that history with the records in Kafka. `small_unless_soak(a, b)` is
+//! `a`, or `b` in a long soak run.
 
 use crate::checker::{Report, Workload, judge_topics, read_all_committed};
 use crate::postgres::polling::kill_during_switch_to_slot;
@@ -13,7 +14,8 @@ use crate::support::{
 
 on_postgres!(a_lost_slot_is_recovered, a_lost_slot_is_recovered_without_an_xid_column);
 
-/// The backfill finds the unprocessed rows by their transaction ID in the column `xid`, and orders them by `seq`.
+/// The backfill finds the unprocessed rows by their transaction ID in the column `xid`, and orders
+/// them by `seq`.
 async fn a_lost_slot_is_recovered(server: Server) {
     assert_lost_slot_is_recovered(
         server,
@@ -22,14 +24,16 @@ async fn a_lost_slot_is_recovered(server: Server) {
     .await;
 }
 
-/// Without an `xid` column, the backfill takes each row's transaction ID from the system column `xmin`. That is harder, because the
-/// workload uses savepoints, so some rows have the ID of a subtransaction.
+/// Without an `xid` column, the backfill takes each row's transaction ID from the system column
+/// `xmin`. That is harder, because the workload uses savepoints, so some rows have the ID of a
+/// subtransaction.
 async fn a_lost_slot_is_recovered_without_an_xid_column(server: Server) {
     assert_lost_slot_is_recovered(server, "seq bigserial").await;
 }
 
-/// Loses the slot and recovers it while the application keeps writing. The relay is killed repeatedly while it creates
-/// the new slot. `extra_columns` completes an `ADD COLUMN` clause for the outbox.
+/// Loses the slot and recovers it while the application keeps writing. The relay is killed
+/// repeatedly while it creates the new slot. `extra_columns` completes an `ADD COLUMN` clause for
+/// the outbox.
 async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     let limits = [("max_slot_wal_keep_size", "1MB"), ("max_wal_size", "32MB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
@@ -63,14 +67,15 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     );
     let [recover] = &code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
     Relay::run_command_line(&settings, recover);
-    // After `recover`, a relay reads the missed rows from the table and switches to a new slot. Start and kill relays in each phase
-    // of that switch.
+    // After `recover`, a relay reads the missed rows from the table and switches to a new slot.
+    // Start and kill relays in each phase of that switch.
     let kills = small_unless_soak(5, 12);
     kill_during_switch_to_slot(&settings, &mut reader, kills).await;
 
     let _relay = Relay::streaming(&settings).await;
     let history = load.stop().await;
     let report = judge_topics(&history, read_all_committed(&history, &mut reader), &topics);
-    // Duplicates may differ from their originals, because a backfilled record does not have the time of its commit.
+    // Duplicates may differ from their originals, because a backfilled record does not have the
+    // time of its commit.
     Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
 }

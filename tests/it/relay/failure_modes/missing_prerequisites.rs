@@ -1,9 +1,10 @@
-//! Tests the preflight checks on a server that is not ready for a relay. The relay exits with an error and a fix if the
-//! cause needs an administrator, and waits if the cause may be temporary.
+//! Tests the preflight checks on a server that is not ready for a relay. The relay exits with an
+//! error and a fix if the cause needs an administrator, and waits if the cause may be temporary.
 //!
-//! The relay's role, slot and publication are named after the test's database. `Settings::bare` configures no slot, so such a relay
-//! creates a temporary one. `Refusal::from_run` runs a relay that must exit with an error, and `code_spans` returns the parts of its
-//! fix that are between backticks.
+//! The relay's role, slot and publication are named after the test's database. `Settings::bare`
+//! configures no slot, so such a relay creates a temporary one. `Refusal::from_run` runs a relay
+//! that must exit with an error, and `code_spans` returns the parts of its fix that are between
+//! backticks.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,8 @@ on_postgres!(
     a_relay_waits_until_a_standby_server_is_promoted,
 );
 
-/// Each case breaks the role, a grant or the publication, and then runs the SQL that the relay prints as the fix.
+/// Each case breaks the role, a grant or the publication, and then runs the SQL that the relay
+/// prints as the fix.
 async fn missing_privileges_and_wrong_publications_are_refused_with_working_fixes(server: Server) {
     let database = Database::create(server, /* name hint */ "a34").await;
     database.create_outbox().await;
@@ -52,7 +54,8 @@ async fn missing_privileges_and_wrong_publications_are_refused_with_working_fixe
     assert_eq!(slot_names(database.sql()).await, slots_before);
 }
 
-/// The slot belongs to another database, uses another plugin, is physical, or is missing. No slot is created or dropped.
+/// The slot belongs to another database, uses another plugin, is physical, or is missing. No slot
+/// is created or dropped.
 async fn unusable_slots_are_refused_and_left_alone(server: Server) {
     let database = Database::create(server, /* name hint */ "a34").await;
     let other_database = Database::create(server, /* name hint */ "a34else").await;
@@ -83,11 +86,13 @@ async fn unusable_slots_are_refused_and_left_alone(server: Server) {
     }
     assert_eq!(slot_names(database.sql()).await, slots_before);
 
-    // A physical slot belongs to no database, so the cleanup of the test's database would not drop it.
+    // A physical slot belongs to no database, so the cleanup of the test's database would not drop
+    // it.
     database.sql().value(&format!("SELECT pg_drop_replication_slot('{physical}')")).await;
 }
 
-/// The four `assert_*` functions below share one private server, which allows only one slot and one walsender.
+/// The four `assert_*` functions below share one private server, which allows only one slot and one
+/// walsender.
 async fn exhausted_server_limits_are_awaited_and_wrong_settings_are_refused(server: Server) {
     let limits = [("max_replication_slots", "1"), ("max_wal_senders", "1")];
     let postgres = PrivatePostgres::start(server, &limits).await;
@@ -104,7 +109,8 @@ async fn exhausted_server_limits_are_awaited_and_wrong_settings_are_refused(serv
     assert_eq!(slot_names(database.sql()).await, [database.name()]);
 }
 
-/// Occupies the only slot, and asserts that a relay that needs a temporary slot waits until it is free.
+/// Occupies the only slot, and asserts that a relay that needs a temporary slot waits until it is
+/// free.
 async fn assert_waits_for_free_slot(database: &Database) {
     let sql = database.sql();
     sql.value("SELECT pg_create_physical_replication_slot('other')").await;
@@ -145,7 +151,8 @@ async fn assert_waits_for_free_walsender(cluster: &Cluster, settings: &Settings)
     assert!(relay.terminate().await.success());
 }
 
-/// Asserts that the relay exits with SQLSTATE 28000 and a fix if `pg_hba.conf` has no entry for its role.
+/// Asserts that the relay exits with SQLSTATE 28000 and a fix if `pg_hba.conf` has no entry for its
+/// role.
 async fn assert_refused_without_hba_entry(
     database: &Database,
     data_directory: &Path,
@@ -167,8 +174,8 @@ async fn assert_refused_without_hba_entry(
     database.sql().run("SELECT pg_reload_conf()").await;
 }
 
-/// Asserts that the relay refuses to start while `synchronous_standby_names` matches it. As a synchronous standby, it
-/// would block every commit while its broker is unavailable.
+/// Asserts that the relay refuses to start while `synchronous_standby_names` matches it. As a
+/// synchronous standby, it would block every commit while its broker is unavailable.
 async fn assert_refused_as_synchronous_standby(database: &Database, settings: &Settings) {
     let show_setting = "SHOW synchronous_standby_names";
     let sql = database.sql();
@@ -188,8 +195,8 @@ async fn assert_refused_as_synchronous_standby(database: &Database, settings: &S
     assert!(relay.terminate().await.success());
 }
 
-/// The relay waits for a server in recovery instead of exiting, because after a failover the address may point to the
-/// new primary before it is promoted.
+/// The relay waits for a server in recovery instead of exiting, because after a failover the
+/// address may point to the new primary before it is promoted.
 async fn a_relay_waits_until_a_standby_server_is_promoted(server: Server) {
     let primary = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&primary.cluster(), "a34").await;
@@ -212,8 +219,8 @@ async fn a_relay_waits_until_a_standby_server_is_promoted(server: Server) {
     relay.wait_state("streaming").await;
 }
 
-/// Returns the names of this database's slots and of the physical slots, except those of other tests. A test's slots
-/// start with the name of its database, which starts with `it_`.
+/// Returns the names of this database's slots and of the physical slots, except those of other
+/// tests. A test's slots start with the name of its database, which starts with `it_`.
 async fn slot_names(sql: &Sql) -> Vec<String> {
     let query = "SELECT slot_name FROM pg_replication_slots
                  WHERE database = current_database()

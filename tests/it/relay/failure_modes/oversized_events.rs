@@ -1,7 +1,8 @@
 //! Tests events that exceed their topic's `max.message.bytes` or the relay's `max_event_size`.
 //!
-//! The relay is configured to halt instead of parking. An oversized event must hold back the later events of its key, and
-//! no others, until an operator skips it or raises the limit. The tests write each event as `(number, key, size)`.
+//! The relay is configured to halt instead of parking. An oversized event must hold back the later
+//! events of its key, and no others, until an operator skips it or raises the limit. The tests
+//! write each event as `(number, key, size)`.
 //!
 //! A string such as `a10a` is only a label in the names of the test's database and topics.
 
@@ -29,13 +30,15 @@ const TOPIC_SIZE_LIMIT: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 const SMALL_BYTES: usize = 50;
 const BIG_BYTES: usize = 3000;
 
-/// A short timeout makes status updates frequent. The tests observe several, to show that the slot does not advance.
+/// A short timeout makes status updates frequent. The tests observe several, to show that the slot
+/// does not advance.
 const WAL_SENDER_TIMEOUT: &str = "4s";
 
 /// The peak memory that a relay with default settings may use.
 const MAX_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Event 3 must not reach the topic before the oversized event 2 is settled. The other key continues meanwhile.
+/// Event 3 must not reach the topic before the oversized event 2 is settled. The other key
+/// continues meanwhile.
 async fn an_oversized_event_holds_its_key_until_it_is_skipped(server: Server) {
     let mut fixture = Fixture::start(server, "a10a", &TOPIC_SIZE_LIMIT).await;
     fixture
@@ -62,8 +65,8 @@ async fn an_oversized_event_holds_its_key_until_it_is_skipped(server: Server) {
     );
 }
 
-/// The oversized event is the very first that the relay sends to its partition. The next event of its key must wait in that case
-/// too.
+/// The oversized event is the very first that the relay sends to its partition. The next event of
+/// its key must wait in that case too.
 async fn an_oversized_first_event_of_a_producer_holds_its_key(server: Server) {
     let mut fixture = Fixture::start(server, "a10b", &TOPIC_SIZE_LIMIT).await;
     fixture.commit(&[(1, KEY, BIG_BYTES)]).await;
@@ -77,12 +80,13 @@ async fn an_oversized_first_event_of_a_producer_holds_its_key(server: Server) {
     fixture.wait_all_confirmed().await;
 }
 
-/// A broker rejects a batch as a whole. The relay must report only the oversized events 50 and 70, one after the other,
-/// and must not lose or reorder their neighbors. The other key's events are numbered from 1001.
+/// A broker rejects a batch as a whole. The relay must report only the oversized events 50 and 70,
+/// one after the other, and must not lose or reorder their neighbors. The other key's events are
+/// numbered from 1001.
 async fn oversized_events_are_singled_out_from_their_batch(server: Server) {
     let mut fixture = Fixture::start(server, "a10c", &TOPIC_SIZE_LIMIT).await;
-    // Deliver one event per key first. After a partition's first acknowledgement, the relay no longer waits for each event, so the
-    // following events share batches.
+    // Deliver one event per key first. After a partition's first acknowledgement, the relay no
+    // longer waits for each event, so the following events share batches.
     fixture.commit(&[(1, KEY, SMALL_BYTES), (1001, OTHER_KEY, SMALL_BYTES)]).await;
     fixture.assert_delivered(KEY, &[1]);
     let size = |n| if n == 50 || n == 70 { BIG_BYTES } else { SMALL_BYTES };
@@ -102,7 +106,8 @@ async fn oversized_events_are_singled_out_from_their_batch(server: Server) {
     fixture.wait_all_confirmed().await;
 }
 
-/// An event of 1.2 MB exceeds Kafka's default limit of 1,048,588 bytes. It arrives unchanged once the limit is raised.
+/// An event of 1.2 MB exceeds Kafka's default limit of 1,048,588 bytes. It arrives unchanged once
+/// the limit is raised.
 async fn an_oversized_event_is_delivered_once_the_limit_is_raised(server: Server) {
     let mut fixture = Fixture::start(server, "a10d", /* topic_config */ &[]).await;
     fixture
@@ -120,7 +125,8 @@ async fn an_oversized_event_is_delivered_once_the_limit_is_raised(server: Server
     assert!(fixture.reader.records().iter().any(|record| record.text() == stored_payload));
 }
 
-/// The relay reads and discards a payload of 100 MB in pieces. It never sends it, and keeps its replication connection.
+/// The relay reads and discards a payload of 100 MB in pieces. It never sends it, and keeps its
+/// replication connection.
 async fn an_event_over_max_event_size_is_never_held_in_memory(server: Server) {
     let mut fixture = Fixture::start(server, "a10e", /* topic_config */ &[]).await;
     let original_pid = fixture.database.walsender().await.unwrap().pid;
@@ -165,7 +171,8 @@ impl Fixture {
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
         topics.create("order", /* partitions */ 4, /* replicas */ 1, topic_config).await;
-        // Short waits limit the backoff between retries to 3 s, so that the relay soon notices a raised limit.
+        // Short waits limit the backoff between retries to 3 s, so that the relay soon notices a
+        // raised limit.
         let settings = Settings::new(&database, &topics)
             .halting()
             .with_short_waits()
@@ -191,12 +198,14 @@ impl Fixture {
         self.database.sql().run(&insert).await;
     }
 
-    /// Waits until event `n` halts the relay, and asserts that the status lists no other event as an obstacle to delivery.
-    /// One error line in the log must name the event and its topic, and contain all of `words`.
+    /// Waits until event `n` halts the relay, and asserts that the status lists no other event as
+    /// an obstacle to delivery. One error line in the log must name the event and its topic,
+    /// and contain all of `words`.
     async fn assert_halted_by(&mut self, n: u32, words: &[&str]) {
         let id = self.event_id(n).await;
-        // The state alone is not enough, because the relay may still be halted by an earlier event. The status lists halted events
-        // under `parked.obstacles`, although they are not parked.
+        // The state alone is not enough, because the relay may still be halted by an earlier event.
+        // The status lists halted events under `parked.obstacles`, although they are not
+        // parked.
         let is_halted_by_event = |status: &Value| {
             status["state"] == "halted" && status["parked"]["obstacles"][0]["event"] == *id
         };
@@ -241,7 +250,8 @@ impl Fixture {
         skip_parked(&self.settings, &[&self.event_id(n).await]);
     }
 
-    /// Waits for the `expected` events of `key`, and asserts that exactly these arrived, in order and ignoring duplicates.
+    /// Waits for the `expected` events of `key`, and asserts that exactly these arrived, in order
+    /// and ignoring duplicates.
     fn assert_delivered(&mut self, key: &str, expected: &[u32]) {
         let what = format!("{} events of {key}", expected.len());
         let records = self

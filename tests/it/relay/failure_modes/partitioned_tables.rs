@@ -1,4 +1,5 @@
-//! Tests that an insert into any partition of an outbox table produces exactly one event of the root table.
+//! Tests that an insert into any partition of an outbox table produces exactly one event of the
+//! root table.
 
 use crate::support::{
     Database, Reader, Refusal, Relay, Server, Settings, Topics, code_spans, deduplicated_texts,
@@ -17,7 +18,8 @@ const CREATE_OUTBOX_SQL: &str = "
     CREATE TABLE outbox_2026_01 PARTITION OF outbox
       FOR VALUES FROM ('2026-01-01') TO ('2026-02-01')";
 
-/// Attaches a separately created partition, which has a different column order and a dropped column.
+/// Attaches a separately created partition, which has a different column order and a dropped
+/// column.
 const ATTACH_FEBRUARY_SQL: &str = "
     CREATE TABLE outbox_2026_02 (
       dropped int, payload jsonb, type text NOT NULL, created_at timestamptz NOT NULL,
@@ -27,7 +29,8 @@ const ATTACH_FEBRUARY_SQL: &str = "
     ALTER TABLE outbox ATTACH PARTITION outbox_2026_02
       FOR VALUES FROM ('2026-02-01') TO ('2026-03-01')";
 
-/// Rows are inserted both through the root and directly, and one partition is attached while the relay runs.
+/// Rows are inserted both through the root and directly, and one partition is attached while the
+/// relay runs.
 async fn rows_of_every_partition_are_delivered_once(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture.init();
@@ -43,8 +46,9 @@ async fn rows_of_every_partition_are_delivered_once(server: Server) {
     fixture.assert_delivered_through(5);
 }
 
-/// Without `publish_via_partition_root`, pgoutput sends rows under their partitions' names. The relay refuses to start,
-/// and after its fix is applied, it also delivers the rows that were written while the option was off.
+/// Without `publish_via_partition_root`, pgoutput sends rows under their partitions' names. The
+/// relay refuses to start, and after its fix is applied, it also delivers the rows that were
+/// written while the option was off.
 async fn a_publication_without_the_root_option_is_refused_and_loses_nothing(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture.init();
@@ -77,7 +81,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the partitioned outbox and the topic for its events. `a19` is only a label in the names of the database and the topic.
+    /// Creates the partitioned outbox and the topic for its events. `a19` is only a label in the
+    /// names of the database and the topic.
     async fn new(server: Server) -> Self {
         let database = Database::create(server, /* name hint */ "a19").await;
         database.sql().run(CREATE_OUTBOX_SQL).await;
@@ -99,7 +104,8 @@ impl Fixture {
         Relay::init(&self.settings, &self.database.admin_url());
     }
 
-    /// Commits event number `n` into `table`. `day` is its `created_at`, which selects the partition.
+    /// Commits event number `n` into `table`. `day` is its `created_at`, which selects the
+    /// partition.
     async fn insert(&self, table: &str, day: &str, n: u32) {
         let sql = format!(
             "INSERT INTO {table} (aggregate_type, aggregate_id, type, payload, created_at)

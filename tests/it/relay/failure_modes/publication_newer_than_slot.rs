@@ -1,10 +1,10 @@
 //! Tests a publication that is newer than the slot's position.
 //!
-//! PostgreSQL cannot decode the events that were written while the publication did not exist. The relay must halt without
-//! confirming them, until an operator chooses to backfill or to skip them.
+//! PostgreSQL cannot decode the events that were written while the publication did not exist. The
+//! relay must halt without confirming them, until an operator chooses to backfill or to skip them.
 //!
-//! `database.insert` takes an aggregate type, a key and the event's number. The slot and publication are named after the
-//! test's database.
+//! `database.insert` takes an aggregate type, a key and the event's number. The slot and
+//! publication are named after the test's database.
 
 use serde_json::Value;
 
@@ -23,7 +23,8 @@ on_each_postgres!(
     a_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered
 );
 
-/// Up to version 17, PostgreSQL ends the stream with an error, whereas 18 warns and skips the rows. The relay halts on both.
+/// Up to version 17, PostgreSQL ends the stream with an error, whereas 18 warns and skips the rows.
+/// The relay halts on both.
 async fn the_relay_halts_and_confirms_nothing(server: Server) {
     let fixture = Fixture::with_event_before_publication(server).await;
     let confirmed_before = fixture.database.confirmed().await;
@@ -53,7 +54,8 @@ async fn the_relay_halts_and_confirms_nothing(server: Server) {
     assert!(Reader::new(&fixture.topics).read_to_end().is_empty());
 }
 
-/// The fix's first command replaces the slot, and backfills the rows before the new one. The relay needs no restart.
+/// The fix's first command replaces the slot, and backfills the rows before the new one. The relay
+/// needs no restart.
 async fn the_first_fix_backfills_the_undecodable_events(server: Server) {
     let fixture = Fixture::with_event_before_publication(server).await;
     let mut relay = Relay::start(&fixture.settings);
@@ -82,7 +84,8 @@ async fn the_second_fix_skips_the_undecodable_events(server: Server) {
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 }
 
-/// Event 2 is written between the drop and the recreation of the publication. Only event 1, which precedes it, is delivered.
+/// Event 2 is written between the drop and the recreation of the publication. Only event 1, which
+/// precedes it, is delivered.
 async fn a_recreated_publication_halts_after_the_earlier_events(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture.create_publication().await;
@@ -99,15 +102,16 @@ async fn a_recreated_publication_halts_after_the_earlier_events(server: Server) 
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
     fixture.assert_delivered(&[1]);
-    // The first attempt and two retries each log a halt. None of them may confirm or deliver anything after event 1.
+    // The first attempt and two retries each log a halt. None of them may confirm or deliver
+    // anything after event 1.
     wait_until("two tries more", async || (halt_times(&relay).len() >= 3).then_some(())).await;
     let confirmed = fixture.database.confirmed().await.unwrap();
     assert!(confirmed < gap_end, "{confirmed}");
     fixture.assert_delivered(&[1]);
 }
 
-/// The relay first halts because the publication is missing. After `init` has recreated it, the relay halts because the
-/// publication is newer than event 2.
+/// The relay first halts because the publication is missing. After `init` has recreated it, the
+/// relay halts because the publication is newer than event 2.
 async fn a_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture.create_publication().await;
@@ -131,7 +135,8 @@ async fn a_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered(
     fixture.assert_delivered(&[1, 2]);
 }
 
-/// Returns the time of each `halted` line in the relay's log, in seconds since midnight. Each failed attempt logs one.
+/// Returns the time of each `halted` line in the relay's log, in seconds since midnight. Each
+/// failed attempt logs one.
 fn halt_times(relay: &Relay) -> Vec<f64> {
     let log = relay.log();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -188,20 +193,22 @@ impl Fixture {
         self.database.sql().value(create).await;
     }
 
-    /// Runs `init`, which keeps the existing slot and publication, and adds the stored state and the grants.
+    /// Runs `init`, which keeps the existing slot and publication, and adds the stored state and
+    /// the grants.
     fn init_with_existing_slot(&self) {
         Relay::init(&self.settings, &self.database.admin_url());
     }
 
-    /// Returns the two commands in the halted relay's fix. The first backfills the gap, and the second skips it.
+    /// Returns the two commands in the halted relay's fix. The first backfills the gap, and the
+    /// second skips it.
     async fn fix_commands(&self, relay: &Relay) -> [String; 2] {
         let status = relay.status().await.unwrap();
         // The commands are the parts of the fix between backticks.
         code_spans(status["fix"].as_str().unwrap()).try_into().unwrap()
     }
 
-    /// Waits for the `expected` events, and asserts that the topic has exactly these, in order and ignoring duplicates.
-    /// Returns the topic's records.
+    /// Waits for the `expected` events, and asserts that the topic has exactly these, in order and
+    /// ignoring duplicates. Returns the topic's records.
     fn assert_delivered(&self, expected: &[u32]) -> Vec<Record> {
         let expected: Vec<String> = expected.iter().map(|n| format!("{{\"n\": {n}}}")).collect();
         let mut reader = Reader::new(&self.topics);

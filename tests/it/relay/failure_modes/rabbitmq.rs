@@ -1,5 +1,5 @@
-//! The submodules test known failure modes of outbox relays against RabbitMQ. This module has their shared fixture and
-//! assertions.
+//! The submodules test known failure modes of outbox relays against RabbitMQ. This module has their
+//! shared fixture and assertions.
 
 mod crash_duplicates;
 mod full_queue;
@@ -30,7 +30,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the outbox, and a queue `order` that is bound to [`EXCHANGE`] with the routing key `order`.
+    /// Creates the outbox, and a queue `order` that is bound to [`EXCHANGE`] with the routing key
+    /// `order`.
     async fn new(
         rabbit: Rabbit,
         version: RabbitVersion,
@@ -45,12 +46,14 @@ impl Fixture {
         rabbit.bind(EXCHANGE, "order", /* routing key */ "order");
         let settings = adjust_settings(Settings::rabbit(&database, &rabbit));
         Relay::init(&settings, &database.admin_url());
-        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+        // The witness slot is a second slot, from which the test reads the end LSN of each
+        // transaction.
         database.create_witness_slot().await;
         Self { settings, database, rabbit }
     }
 
-    /// Commits one transaction with an event for each of `numbers`. An event's key is its number modulo 100.
+    /// Commits one transaction with an event for each of `numbers`. An event's key is its number
+    /// modulo 100.
     async fn write_padded_events(&self, numbers: RangeInclusive<usize>, padding_bytes: usize) {
         let (first, last) = numbers.into_inner();
         let insert = format!(
@@ -73,8 +76,8 @@ fn deduplicated(messages: &[Message]) -> Vec<&Message> {
     messages.iter().filter(|message| seen.insert(message.id())).collect()
 }
 
-/// Asserts that there are `event_count` distinct messages, and that the event numbers of each key increase. An event's key must be
-/// its number modulo 100, as in [`Fixture::write_padded_events`].
+/// Asserts that there are `event_count` distinct messages, and that the event numbers of each key
+/// increase. An event's key must be its number modulo 100, as in [`Fixture::write_padded_events`].
 fn assert_in_order(messages: &[Message], event_count: usize) {
     let mut last_number_by_key = HashMap::new();
     let distinct = deduplicated(messages);

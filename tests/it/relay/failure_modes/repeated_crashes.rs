@@ -1,6 +1,7 @@
 //! Tests a relay that is repeatedly killed with SIGKILL under load.
 //!
-//! A `Workload` writes random events from several connections, and returns their *history* when it is stopped.
+//! A `Workload` writes random events from several connections, and returns their *history* when it
+//! is stopped.
 
 use std::collections::HashSet;
 
@@ -19,12 +20,14 @@ fn kill_count() -> usize {
     small_unless_soak(8, 20)
 }
 
-/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats every event since the relay last
-/// confirmed a position to the slot, including settled events that have left the window. For the bound to hold, this size must be well
-/// above the number of events that the workload writes between two confirmations.
+/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats
+/// every event since the relay last confirmed a position to the slot, including settled events that
+/// have left the window. For the bound to hold, this size must be well above the number of events
+/// that the workload writes between two confirmations.
 const WINDOW_EVENTS: usize = 1000;
 
-/// No event is lost or reordered. Duplicates are byte-identical to their originals, and the window bounds their number.
+/// No event is lost or reordered. Duplicates are byte-identical to their originals, and the window
+/// bounds their number.
 async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server: Server) {
     let database = Database::create(server, /* name hint */ "a03").await;
     database.create_outbox().await;
@@ -42,7 +45,8 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
         let more = rand::rng().random_range(0..300);
         reader.read_count(reader.records().len() + more);
         if kill == kill_count() {
-            // The bound on duplicates holds only for a relay that has caught up, so wait for that before the last kill.
+            // The bound on duplicates holds only for a relay that has caught up, so wait for that
+            // before the last kill.
             let end = database.wal_end().await;
             database.wait_confirmed(end).await;
         }
@@ -57,8 +61,8 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
     judge_topics(&history, records, &topics).assert_clean();
 
     let duplicates = count_duplicates_from(records, records_before_restart);
-    // Only whole transactions are confirmed, so the duplicates may exceed the window by one transaction. A transaction of the
-    // workload writes to at most three aggregates.
+    // Only whole transactions are confirmed, so the duplicates may exceed the window by one
+    // transaction. A transaction of the workload writes to at most three aggregates.
     let max_rows_per_aggregate = workload.rows.end();
     let bound = WINDOW_EVENTS + 3 * max_rows_per_aggregate;
     assert!(duplicates <= bound, "{duplicates} records were sent again, more than {bound}");

@@ -1,9 +1,11 @@
-//! Tests that the application can still update and delete the rows of an outbox that has no primary key.
+//! Tests that the application can still update and delete the rows of an outbox that has no primary
+//! key.
 //!
-//! PostgreSQL refuses those statements if a publication includes them and the table has no replica identity.
+//! PostgreSQL refuses those statements if a publication includes them and the table has no replica
+//! identity.
 //!
-//! `database.insert` commits an event with the payload `{"n": <event number>}`. The relay uses the publication that is named after
-//! its database.
+//! `database.insert` commits an event with the payload `{"n": <event number>}`. The relay uses the
+//! publication that is named after its database.
 
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, code_spans, deduplicated_texts,
@@ -25,7 +27,8 @@ const UPDATE_AND_DELETE_ROWS: &str = "
     UPDATE outbox SET created_at = now() - interval '8 days';
     DELETE FROM outbox WHERE created_at < now() - interval '7 days'";
 
-/// The publication that `init` creates has only inserts, so updates and deletes work with any replica identity.
+/// The publication that `init` creates has only inserts, so updates and deletes work with any
+/// replica identity.
 async fn the_publication_of_init_needs_no_replica_identity(server: Server) {
     let database = Database::create(server, /* name hint */ "a11").await;
     database.sql().run(CREATE_OUTBOX_WITHOUT_KEY).await;
@@ -47,8 +50,8 @@ async fn the_publication_of_init_needs_no_replica_identity(server: Server) {
     assert_eq!(deduplicated_texts(reader.read_to_end()), ["{\"n\": 1}", "{\"n\": 2}"]);
 }
 
-/// A publication with PostgreSQL's defaults includes updates and deletes. The relay must not change a publication like
-/// that, but warns about its effect on the application and gives a fix.
+/// A publication with PostgreSQL's defaults includes updates and deletes. The relay must not change
+/// a publication like that, but warns about its effect on the application and gives a fix.
 async fn an_existing_publication_that_needs_a_replica_identity_causes_a_warning(server: Server) {
     let database = Database::create(server, "a11").await;
     database.sql().run(CREATE_OUTBOX_WITHOUT_KEY).await;

@@ -1,11 +1,13 @@
-//! Tests that after DDL on an outbox table, each row is decoded with the columns that the table had when it was written.
+//! Tests that after DDL on an outbox table, each row is decoded with the columns that the table had
+//! when it was written.
 
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
 on_postgres!(each_row_is_decoded_with_the_columns_it_was_written_with);
 
-/// Six events are written between changes to the table while no relay runs. The payload column is replaced before the
-/// sixth, so the relay delivers five events and halts until its configuration names the replacement.
+/// Six events are written between changes to the table while no relay runs. The payload column is
+/// replaced before the sixth, so the relay delivers five events and halts until its configuration
+/// names the replacement.
 async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server) {
     let database = Database::create(server, /* name hint */ "a20").await;
     database.create_outbox().await;
@@ -14,8 +16,8 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     let settings = Settings::new(&database, &topics)
         .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}", "extra": "${extra}"}))
         .with("source.postgres.wal_sender_timeout", "2s");
-    // The headers refer to columns that do not exist yet, so run `init` with settings that lack the headers. `init`
-    // creates the same objects either way.
+    // The headers refer to columns that do not exist yet, so run `init` with settings that lack the
+    // headers. `init` creates the same objects either way.
     Relay::init(&Settings::new(&database, &topics), &database.admin_url());
 
     // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
@@ -36,7 +38,8 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     let sixth = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                  VALUES ('order', 'a', 'happened', '{\"n\": 6}')";
     sql.run(sixth).await;
-    // The six events have five commits, because events 3 and 4 share a transaction. Transactions with only DDL are not listed.
+    // The six events have five commits, because events 3 and 4 share a transaction. Transactions
+    // with only DDL are not listed.
     let [_, _, _, fifth_event_end, sixth_event_end] = database.commit_end_lsns().await[..] else {
         panic!("five commits")
     };
@@ -58,7 +61,8 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
 
     // The halted relay keeps its replication connection, and confirms nothing past the fifth event.
     database.wait_confirmed(fifth_event_end).await;
-    // The assertion is repeated until the relay has sent this many status updates. The short `wal_sender_timeout` makes them frequent.
+    // The assertion is repeated until the relay has sent this many status updates. The short
+    // `wal_sender_timeout` makes them frequent.
     let status_updates = 4;
     database
         .check_during_status_updates(status_updates, async |_| {
@@ -78,7 +82,8 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     database.wait_confirmed(sixth_event_end).await;
 }
 
-/// Asserts the payload, event type and tenant of events 1 to 5. The first one predates the column `tenant`.
+/// Asserts the payload, event type and tenant of events 1 to 5. The first one predates the column
+/// `tenant`.
 fn assert_first_five_events(records: &[Record]) {
     let seen: Vec<_> = records
         .iter()

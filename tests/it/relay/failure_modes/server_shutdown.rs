@@ -1,7 +1,9 @@
-//! Tests that a connected relay never keeps PostgreSQL from shutting down. The server waits until its walsenders'
-//! clients have confirmed everything, so a relay that cannot confirm must disconnect.
+//! Tests that a connected relay never keeps PostgreSQL from shutting down. The server waits until
+//! its walsenders' clients have confirmed everything, so a relay that cannot confirm must
+//! disconnect.
 //!
-//! The relay detects a shutdown through its guard connection, an ordinary SQL session beside the replication connection.
+//! The relay detects a shutdown through its guard connection, an ordinary SQL session beside the
+//! replication connection.
 
 use pgoutbox::lsn::Lsn;
 
@@ -17,14 +19,17 @@ on_postgres!(
     a_fast_shutdown_completes_while_the_broker_hangs
 );
 
-/// A fast shutdown must complete while the relay has nothing in flight, and the relay must resume after the server restarts.
+/// A fast shutdown must complete while the relay has nothing in flight, and the relay must resume
+/// after the server restarts.
 async fn a_fast_shutdown_completes_when_every_event_is_acknowledged(server: Server) {
-    // Here and below, a string such as "a29a" is only a label for the names of the test's topics or database.
+    // Here and below, a string such as "a29a" is only a label for the names of the test's topics or
+    // database.
     let topics = Topics::new(&kafka_brokers(), "a29a");
     let mut fixture = Fixture::start(server, topics).await;
     fixture.write_event(1).await;
     Reader::new(&fixture.topics).read_count(1);
-    // Make the WAL end with a change that is unrelated to the outbox. The relay must not make the shutdown wait for that either.
+    // Make the WAL end with a change that is unrelated to the outbox. The relay must not make the
+    // shutdown wait for that either.
     fixture.database.sql().run("CREATE TABLE busy (x int)").await;
 
     fixture.stop_fast();
@@ -33,7 +38,8 @@ async fn a_fast_shutdown_completes_when_every_event_is_acknowledged(server: Serv
     fixture.assert_delivered_through(2).await;
 }
 
-/// A smart shutdown waits for ordinary connections without notifying them, so the relay must detect it and disconnect.
+/// A smart shutdown waits for ordinary connections without notifying them, so the relay must detect
+/// it and disconnect.
 async fn a_smart_shutdown_does_not_hang_on_the_relay(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29s");
     let mut fixture = Fixture::start(server, topics).await;
@@ -48,7 +54,8 @@ async fn a_smart_shutdown_does_not_hang_on_the_relay(server: Server) {
     fixture.assert_delivered_through(2).await;
 }
 
-/// After `pg_terminate_backend` on the guard connection, the relay reopens it and keeps its replication connection.
+/// After `pg_terminate_backend` on the guard connection, the relay reopens it and keeps its
+/// replication connection.
 async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29g");
     let fixture = Fixture::start(server, topics).await;
@@ -62,7 +69,8 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
         fixture.write_event(n).await;
     }
 
-    // A relay that assumed a shutdown would disconnect, so watch it for eight status updates, which span two `wal_sender_timeout`s.
+    // A relay that assumed a shutdown would disconnect, so watch it for eight status updates, which
+    // span two `wal_sender_timeout`s.
     fixture
         .database
         .check_during_status_updates(/* count */ 8, async |walsender| {
@@ -73,7 +81,8 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
     assert_eq!(fixture.relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
 }
 
-/// The server stops although the relay cannot confirm its events, and they are all delivered once the broker resumes.
+/// The server stops although the relay cannot confirm its events, and they are all delivered once
+/// the broker resumes.
 async fn a_fast_shutdown_completes_while_the_broker_hangs(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let topics = Topics::new(&kafka.brokers(), "a29u");
@@ -91,7 +100,8 @@ async fn a_fast_shutdown_completes_while_the_broker_hangs(server: Server) {
     fixture.start_again().await;
     fixture.assert_not_confirmed(end).await;
 
-    // Shut down again with a full window, when the relay no longer reads from the replication connection.
+    // Shut down again with a full window, when the relay no longer reads from the replication
+    // connection.
     fixture.write_backlog().await;
     fixture.wait_for_backpressure().await;
     fixture.stop_fast();
@@ -153,7 +163,8 @@ impl Fixture {
         .await;
     }
 
-    /// Waits until the walsender is blocked in a write and makes no progress, because the relay has stopped reading.
+    /// Waits until the walsender is blocked in a write and makes no progress, because the relay has
+    /// stopped reading.
     async fn wait_for_backpressure(&self) {
         let walsender = wait_until("a stream", async || self.database.walsender().await);
         let blocked_query = format!(
@@ -172,8 +183,8 @@ impl Fixture {
         .await;
     }
 
-    /// Asserts that a fast shutdown completes. It should take at most 5 s, but `pg_ctl` waits for 15 s, because the server
-    /// itself can be slow on a busy machine.
+    /// Asserts that a fast shutdown completes. It should take at most 5 s, but `pg_ctl` waits for
+    /// 15 s, because the server itself can be slow on a busy machine.
     fn stop_fast(&mut self) {
         let stop = tokio::task::block_in_place(|| self.postgres.stop("fast"));
         assert!(stop.has_stopped, "no end after {:?}", stop.took);
@@ -220,7 +231,8 @@ impl Fixture {
         assert_eq!(numbers, (1..=u64::from(last)).collect::<Vec<_>>());
     }
 
-    /// Waits for a guard connection, and returns its PID. The connection with `ignored_pid`, if given, does not count.
+    /// Waits for a guard connection, and returns its PID. The connection with `ignored_pid`, if
+    /// given, does not count.
     async fn wait_for_guard_except(&self, ignored_pid: Option<u32>) -> u32 {
         wait_until("the relay's ordinary connection", async || {
             let query = "SELECT pid FROM pg_stat_activity

@@ -1,8 +1,10 @@
-//! Tests that a relay whose slot is in use waits for it, and takes over once the *holder*, the client that is streaming from
-//! the slot, is gone. The relay must neither terminate the holder nor create another slot.
+//! Tests that a relay whose slot is in use waits for it, and takes over once the *holder*, the
+//! client that is streaming from the slot, is gone. The relay must neither terminate the holder nor
+//! create another slot.
 //!
-//! The slot and the publication are named after the test's database. `database.walsender()` describes the server process that is
-//! streaming the slot, if there is one. Arguments such as `"a06a"` are only labels in the names of a test's database and topics.
+//! The slot and the publication are named after the test's database. `database.walsender()`
+//! describes the server process that is streaming the slot, if there is one. Arguments such as
+//! `"a06a"` are only labels in the names of a test's database and topics.
 
 use std::process::Stdio;
 
@@ -21,11 +23,13 @@ on_postgres!(
 /// The SQLSTATE with which PostgreSQL refuses a slot that is already active.
 const OBJECT_IN_USE: &str = "55006";
 
-/// How long the server keeps the connection of a silent holder. The second relay must have started and become a standby before this
-/// expires. It has at least 15 s for that, because the holder sends a status update every 5 s until it is suspended.
+/// How long the server keeps the connection of a silent holder. The second relay must have started
+/// and become a standby before this expires. It has at least 15 s for that, because the holder
+/// sends a status update every 5 s until it is suspended.
 const WAL_SENDER_TIMEOUT: &str = "20s";
 
-/// The second instance stands by and reports ready. It takes over once the server times out the first one's connection.
+/// The second instance stands by and reports ready. It takes over once the server times out the
+/// first one's connection.
 async fn a_standby_takes_over_from_a_suspended_relay(server: Server) {
     let fixture = Fixture::new(server, "a06a").await;
     let first = Relay::streaming(&fixture.settings).await;
@@ -69,12 +73,13 @@ async fn a_standby_takes_over_from_a_dead_relay_behind_a_network_partition(serve
     assert_eq!(fixture.slot_count().await, 1);
 }
 
-/// Nothing is delivered until the server disconnects the silent holder. The second instance must therefore stop
-/// reporting ready, and explain how to end the wait.
+/// Nothing is delivered until the server disconnects the silent holder. The second instance must
+/// therefore stop reporting ready, and explain how to end the wait.
 async fn a_standby_reports_a_silent_holder_as_blocking(server: Server) {
     let mut fixture = Fixture::new(server, "a06d").await;
     fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "10m");
-    // The relay's role, which is named after the database, needs `pg_monitor` to see when the holder last sent a status update.
+    // The relay's role, which is named after the database, needs `pg_monitor` to see when the
+    // holder last sent a status update.
     let grant = format!("GRANT pg_monitor TO {}", fixture.database.name());
     fixture.database.sql().run(&grant).await;
     let first = Relay::streaming(&fixture.settings).await;
@@ -96,7 +101,8 @@ async fn a_standby_reports_a_silent_holder_as_blocking(server: Server) {
     second.wait_state("streaming").await;
 }
 
-/// The holder is not an instance of this relay. The relay must report that it is not ready, and name the holder's PID.
+/// The holder is not an instance of this relay. The relay must report that it is not ready, and
+/// name the holder's PID.
 async fn a_relay_is_blocked_while_another_program_holds_its_slot(server: Server) {
     let fixture = Fixture::new(server, "a06c").await;
     let database = &fixture.database;
@@ -130,7 +136,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates an outbox and its topic, and runs `init`. `name_hint` is an arbitrary label for the database and the topic.
+    /// Creates an outbox and its topic, and runs `init`. `name_hint` is an arbitrary label for the
+    /// database and the topic.
     async fn new(server: Server, name_hint: &str) -> Self {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
@@ -151,7 +158,8 @@ impl Fixture {
         self.database.insert("order", /* key */ "a", n).await;
     }
 
-    /// Waits until `relay` is a ready standby, and asserts that the walsender `holder_pid` still holds the only slot.
+    /// Waits until `relay` is a ready standby, and asserts that the walsender `holder_pid` still
+    /// holds the only slot.
     async fn assert_stands_by(&self, relay: &mut Relay, holder_pid: u32) {
         relay.wait_for_log(&[OBJECT_IN_USE, &holder_pid.to_string()]).await;
         relay.wait_state("standby").await;
@@ -174,7 +182,8 @@ impl Fixture {
         self.database.sql().rows(&query).await.len()
     }
 
-    /// Waits for the events 1 to `last` in the topic, and asserts that they are in order, ignoring duplicates.
+    /// Waits for the events 1 to `last` in the topic, and asserts that they are in order, ignoring
+    /// duplicates.
     fn assert_delivered_up_to(&self, last: u32) {
         let expected: Vec<String> = (1..=last).map(|n| format!("{{\"n\": {n}}}")).collect();
         let mut reader = Reader::new(&self.topics);

@@ -1,4 +1,5 @@
-//! Tests that the relay confirms no event to PostgreSQL while Kafka rejects it for lack of in-sync replicas.
+//! Tests that the relay confirms no event to PostgreSQL while Kafka rejects it for lack of in-sync
+//! replicas.
 
 use serde_json::json;
 
@@ -11,15 +12,17 @@ const EVENT_COUNT: u32 = 20;
 
 on_postgres!(nothing_is_confirmed_until_the_broker_acknowledges_it);
 
-/// Two relays write to topics that need two in-sync replicas, and one of the two brokers is killed. Both relays must report
-/// the reason and confirm nothing. One resumes when its topic's minimum is lowered, and the other when the broker returns.
+/// Two relays write to topics that need two in-sync replicas, and one of the two brokers is killed.
+/// Both relays must report the reason and confirm nothing. One resumes when its topic's minimum is
+/// lowered, and the other when the broker returns.
 async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
     let alerts = AlertWatcher::new().await;
     // Alert on the metric `sinks_blocked`, with its default options.
     let rules = [("sinks_blocked", json!({}))];
-    // By default, a relay parks an event that the broker rejects permanently, whereas `halting` makes it halt. A lack of replicas is
-    // a temporary outage instead, so both relays must only wait.
+    // By default, a relay parks an event that the broker rejects permanently, whereas `halting`
+    // makes it halt. A lack of replicas is a temporary outage instead, so both relays must only
+    // wait.
     let mut default_relay = Fixture::start(server, &kafka, |settings| settings).await;
     let mut halting_relay = Fixture::start(server, &kafka, |settings| {
         alerts.configure_alerts(settings.halting(), &rules)
@@ -79,11 +82,13 @@ impl Fixture {
         Self { relay: Relay::streaming(&settings).await, topics, database }
     }
 
-    /// Inserts the events, and asserts that the relay reports the outage and neither delivers, parks nor confirms any.
+    /// Inserts the events, and asserts that the relay reports the outage and neither delivers,
+    /// parks nor confirms any.
     async fn insert_and_assert_blocked(&mut self) {
         let Self { relay, topics, database } = self;
         for n in 0..EVENT_COUNT {
-            // Commit an event of the aggregate `a` for the topic `order`, with the payload `{"n": N}`.
+            // Commit an event of the aggregate `a` for the topic `order`, with the payload `{"n":
+            // N}`.
             database.insert("order", "a", n).await;
         }
         let first_commit_end = database.commit_end_lsns().await[0];
@@ -95,7 +100,8 @@ impl Fixture {
         assert_eq!(http_status, 503);
         assert!(reason.contains(&topic), "{reason}");
 
-        // The slot must stay before the first event while the relay sends three more status updates.
+        // The slot must stay before the first event while the relay sends three more status
+        // updates.
         database
             .check_during_status_updates(/* count */ 3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();

@@ -1,8 +1,10 @@
-//! Tests Kafka topics that are missing, denied by an ACL, or reject an event's timestamp. The relay reports the cause,
-//! loses nothing, and keeps delivering to other topics. It resumes without a restart once the topic accepts events.
+//! Tests Kafka topics that are missing, denied by an ACL, or reject an event's timestamp. The relay
+//! reports the cause, loses nothing, and keeps delivering to other topics. It resumes without a
+//! restart once the topic accepts events.
 //!
-//! `database.insert` takes an aggregate type, which selects the topic, a key and the event's number. `halting` makes a relay halt on
-//! a rejected event instead of parking it, and `with_short_waits` makes it retry sooner. A string such as `a14m` is only a label in
+//! `database.insert` takes an aggregate type, which selects the topic, a key and the event's
+//! number. `halting` makes a relay halt on a rejected event instead of parking it, and
+//! `with_short_waits` makes it retry sooner. A string such as `a14m` is only a label in
 //! the names of a test's database and topics.
 
 use serde_json::json;
@@ -20,13 +22,14 @@ on_postgres!(
     events_with_future_timestamps_block_no_other_key,
 );
 
-/// The relay sends several status updates per timeout, so a short one speeds up the checks that wait for those updates.
+/// The relay sends several status updates per timeout, so a short one speeds up the checks that
+/// wait for those updates.
 const WAL_SENDER_TIMEOUT: &str = "4s";
 
 const EVENTS_PER_TOPIC: u32 = 10;
 
-/// Three relays cannot write to their `invoice` topics. The first topic does not exist (`missing`), the second grants
-/// no permission (`hidden`), and the third grants only Describe (`denied`).
+/// Three relays cannot write to their `invoice` topics. The first topic does not exist (`missing`),
+/// the second grants no permission (`hidden`), and the third grants only Describe (`denied`).
 async fn a_missing_or_denied_topic_halts_the_relay_until_it_is_writable(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let alerts = AlertWatcher::new().await;
@@ -70,8 +73,9 @@ async fn a_missing_or_denied_topic_halts_the_relay_until_it_is_writable(server: 
     alerts.wait_until_resolved("PgoutboxHalted").await;
 }
 
-/// A record's timestamp is its commit time, and a topic may reject old timestamps. The fix must name the topic's
-/// setting instead of blaming the event, and all events are delivered once the limit is raised.
+/// A record's timestamp is its commit time, and a topic may reject old timestamps. The fix must
+/// name the topic's setting instead of blaming the event, and all events are delivered once the
+/// limit is raised.
 async fn the_fix_for_an_old_timestamp_names_the_topic_setting(server: Server) {
     let database = Database::create(server, "a14t").await;
     database.create_outbox().await;
@@ -102,7 +106,8 @@ async fn the_fix_for_an_old_timestamp_names_the_topic_setting(server: Server) {
     relay.wait_state("streaming").await;
 }
 
-/// The timestamps come from a column, and one writer's clock is further ahead than the hour that the topic allows.
+/// The timestamps come from a column, and one writer's clock is further ahead than the hour that
+/// the topic allows.
 async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     let database = Database::create(server, "a14f").await;
     database.create_outbox().await;
@@ -127,15 +132,16 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     database.sql().run(insert).await;
 
     let mut reader = Reader::new(&topics);
-    // A key is a decimal number. It is even if its last byte is even, because the ASCII code of `0` is 48.
+    // A key is a decimal number. It is even if its last byte is even, because the ASCII code of `0`
+    // is 48.
     let has_even_key =
         |record: &Record| record.key.as_deref().unwrap().last().unwrap().is_multiple_of(2);
     assert!(reader.read_count(20).iter().all(has_even_key));
     let waiting = list_parked(&settings, &[]);
     assert!(waiting.iter().all(|it| it["code"] == "INVALID_TIMESTAMP"), "{waiting:?}");
     assert_eq!(waiting.len(), 20);
-    // Each rejection by the broker makes the relay replace its producer, which disturbs all topics. The relay must therefore
-    // recognize most of the 20 bad events without sending them.
+    // Each rejection by the broker makes the relay replace its producer, which disturbs all topics.
+    // The relay must therefore recognize most of the 20 bad events without sending them.
     let replaced = relay.log().matches("replacing the producer").count();
     assert!(replaced < 10, "{replaced}");
 
@@ -165,7 +171,8 @@ async fn a_topic_created_during_delivery_causes_no_error_or_reordering(server: S
     assert!(!log.contains("\"level\":\"ERROR\""), "an alert: {log}");
 }
 
-/// Adds an ACL that allows the relay's user `operation` on `topics`. In Kafka, Write implies Describe.
+/// Adds an ACL that allows the relay's user `operation` on `topics`. In Kafka, Write implies
+/// Describe.
 fn allow(kafka: &PrivateKafka, operation: &str, topics: &[String]) {
     let grant = ["--add", "--allow-principal", "User:relay", "--operation", operation];
     let topics = topics.iter().flat_map(|topic| ["--topic", topic]);
@@ -183,7 +190,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the topic `order` but not `invoice`. The broker does not create topics automatically.
+    /// Creates the topic `order` but not `invoice`. The broker does not create topics
+    /// automatically.
     async fn new(server: Server, kafka: &PrivateKafka, name_hint: &str) -> Self {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
@@ -193,7 +201,8 @@ impl Fixture {
             .halting()
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT);
         Relay::init(&settings, &database.admin_url());
-        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+        // The witness slot is a second slot, from which the test reads the end LSN of each
+        // transaction.
         database.create_witness_slot().await;
         let reader = Reader::new(&topics);
         Self { relay: None, settings, reader, topics, database }
@@ -225,7 +234,8 @@ impl Fixture {
         }
     }
 
-    /// Asserts that the relay halts with the Kafka error `code`, and still delivers the orders but confirms nothing.
+    /// Asserts that the relay halts with the Kafka error `code`, and still delivers the orders but
+    /// confirms nothing.
     async fn assert_invoices_blocked(&mut self, code: &str) {
         let topic = self.topics.name("invoice");
         let words = ["\"level\":\"ERROR\"", &topic, code];
@@ -260,7 +270,8 @@ impl Fixture {
         assert!(records_in_topic(self.reader.read_to_end(), &topic).is_empty());
     }
 
-    /// Waits until all events are delivered in order and confirmed, and the relay is streaming again.
+    /// Waits until all events are delivered in order and confirmed, and the relay is streaming
+    /// again.
     async fn assert_recovered(&mut self) {
         let order = self.topics.name("order");
         let invoice = self.topics.name("invoice");

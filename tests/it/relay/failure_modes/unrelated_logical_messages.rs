@@ -1,7 +1,9 @@
-//! Tests that heartbeats and other programs' logical messages produce no events, hide no events, and retain no WAL.
+//! Tests that heartbeats and other programs' logical messages produce no events, hide no events,
+//! and retain no WAL.
 //!
-//! A *heartbeat* is a logical message with the prefix `hb`, like those that other change data capture tools write to keep their
-//! slots moving. The first argument of `pg_logical_emit_message` says whether the message is transactional.
+//! A *heartbeat* is a logical message with the prefix `hb`, like those that other change data
+//! capture tools write to keep their slots moving. The first argument of `pg_logical_emit_message`
+//! says whether the message is transactional.
 
 use serde_json::json;
 
@@ -11,10 +13,11 @@ use crate::support::{
 
 on_each_postgres!(unrelated_messages_neither_produce_nor_hide_events, heartbeats_retain_no_wal);
 
-/// The last thing written before each restart is a non-transactional message, which must not cause a loss or a duplicate.
+/// The last thing written before each restart is a non-transactional message, which must not cause
+/// a loss or a duplicate.
 async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
-    // Test a relay without and with a configured prefix. Only the latter asks for logical messages, and the server then sends all of
-    // them, whatever their prefix.
+    // Test a relay without and with a configured prefix. Only the latter asks for logical messages,
+    // and the server then sends all of them, whatever their prefix.
     for messages in [json!([]), json!([{"prefix": "outbox"}])] {
         let database = Database::create(server, /* name hint */ "a35").await;
         database.create_outbox().await;
@@ -30,8 +33,9 @@ async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
             sql.run("SELECT pg_logical_emit_message(false, 'hb', 'last')").await;
         };
 
-        // Each round writes an even-numbered event while the relay runs, and the next odd one while it is stopped.
-        // From the second round on, the relay therefore also prints the previous round's odd event.
+        // Each round writes an even-numbered event while the relay runs, and the next odd one while
+        // it is stopped. From the second round on, the relay therefore also prints the
+        // previous round's odd event.
         for round in 1..=3 {
             let live_event = round * 2;
             let mut relay = Relay::streaming(&settings).await;
@@ -61,8 +65,8 @@ async fn heartbeats_retain_no_wal(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
-    // Each round uses up one 16 MiB WAL segment, and waits for one of the relay's status updates to the walsender.
-    // A normal run has 12 rounds. A soak run has 600, which take ten minutes.
+    // Each round uses up one 16 MiB WAL segment, and waits for one of the relay's status updates to
+    // the walsender. A normal run has 12 rounds. A soak run has 600, which take ten minutes.
     for _ in 0..small_unless_soak(12, 600) {
         emit_heartbeats(&database).await;
         database.sql().value("SELECT pg_switch_wal()").await;

@@ -1,9 +1,11 @@
-//! Tests that updates, deletes and truncates of an outbox table produce no events, and that they stop the relay only
-//! if the table is configured to halt on them.
+//! Tests that updates, deletes and truncates of an outbox table produce no events, and that they
+//! stop the relay only if the table is configured to halt on them.
 //!
-//! `database.insert` takes an aggregate type, an aggregate ID and the payload's number `n`. The event type is `happened`.
+//! `database.insert` takes an aggregate type, an aggregate ID and the payload's number `n`. The
+//! event type is `happened`.
 //!
-//! The publication is named after the database. `deduplicated_texts` returns the payloads of Kafka records, without the duplicates.
+//! The publication is named after the database. `deduplicated_texts` returns the payloads of Kafka
+//! records, without the duplicates.
 
 use serde_json::json;
 
@@ -17,8 +19,9 @@ on_postgres!(
     an_update_halts_the_relay_if_on_update_is_halt,
 );
 
-/// The publication includes every operation and an unrelated table. Only inserts into the outbox become events, even
-/// if the same transaction deletes the row, and the confirmed position passes every transaction.
+/// The publication includes every operation and an unrelated table. Only inserts into the outbox
+/// become events, even if the same transaction deletes the row, and the confirmed position passes
+/// every transaction.
 async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     let database = Database::create(server, /* name hint */ "a13").await;
     database.create_outbox().await;
@@ -32,7 +35,8 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
 
     let topics = Topics::new(&kafka_brokers(), /* name hint */ "a13");
     topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
-    // A short timeout makes the relay send status updates more often, which speeds up the waits for the confirmed position.
+    // A short timeout makes the relay send status updates more often, which speeds up the waits for
+    // the confirmed position.
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
@@ -68,7 +72,8 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     // The relay warns only once, but counts every ignored change to the outbox.
     relay.wait_for_log(&["WARN", "update", "only inserts are events"]).await;
     assert_eq!(relay.log().matches("only inserts are events").count(), 1, "{}", relay.log());
-    // The outbox had two updates, a delete of each of the events 1 and 2, and one truncate. The update of `other` does not count.
+    // The outbox had two updates, a delete of each of the events 1 and 2, and one truncate. The
+    // update of `other` does not count.
     for (operation, count) in [("update", 2.0), ("delete", 2.0), ("truncate", 1.0)] {
         let label = format!("operation=\"{operation}\"");
         let ignored = relay.metric("pgoutbox_changes_ignored_total", &[&label]).await;
@@ -76,8 +81,9 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     }
 }
 
-/// `init` adds the operations that `on_update` and `on_delete` need to the publication. It refuses to do so while the
-/// table has no replica identity, because the application's own updates and deletes would then fail.
+/// `init` adds the operations that `on_update` and `on_delete` need to the publication. It refuses
+/// to do so while the table has no replica identity, because the application's own updates and
+/// deletes would then fail.
 async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
     let database = Database::create(server, "a13").await;
     database.create_outbox().await;
@@ -87,7 +93,8 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
     let default_settings = Settings::new(&database, &topics);
     Relay::init(&default_settings, &database.admin_url());
 
-    // The publication does not include updates yet, so `pgoutbox run` refuses to start, and exits with code 1.
+    // The publication does not include updates yet, so `pgoutbox run` refuses to start, and exits
+    // with code 1.
     let policy = json!([{"table": "public.outbox", "on_update": "halt", "on_delete": "warn"}]);
     let settings = default_settings.with("source.postgres.tables", policy);
     let refusal = Refusal::from_run(&settings, /* arguments */ &[]).await;
@@ -96,7 +103,8 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
         &["does not publish the operation required by `on_update` of table `public.outbox`"],
     );
 
-    // Without a replica identity, `init` fails and deletes still work. It succeeds once its fix has been applied.
+    // Without a replica identity, `init` fails and deletes still work. It succeeds once its fix has
+    // been applied.
     sql.run("ALTER TABLE outbox DROP CONSTRAINT outbox_pkey").await;
     let init = Relay::command(&settings, "init", &["--url", &database.admin_url()]);
     let stderr = String::from_utf8(init.stderr).unwrap();
@@ -122,7 +130,8 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
         status["reason"].as_str().unwrap().contains("update on table `public.outbox`"),
         "{status}"
     );
-    // `init` has only altered the publication, so the relay must not report that its slot was recreated.
+    // `init` has only altered the publication, so the relay must not report that its slot was
+    // recreated.
     assert!(!relay.log().contains("was recreated"), "{}", relay.log());
 
     // After a reload with a milder policy, the relay continues past the update.

@@ -1,12 +1,15 @@
-//! Tests that a relay recovers from failures of Kafka and PostgreSQL without being restarted, and loses no events.
+//! Tests that a relay recovers from failures of Kafka and PostgreSQL without being restarted, and
+//! loses no events.
 //!
-//! The fixture has an initialized outbox and a topic with one partition, and writes events by their numbers. A [`Workload`]
-//! runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the records.
-//! `read_all_committed` reads the topics until every event of a history has arrived, and `read_count(n)` until there are `n` records in
+//! The fixture has an initialized outbox and a topic with one partition, and writes events by their
+//! numbers. A [`Workload`] runs concurrent writers and returns the *history* of their commits, with
+//! which `judge_topics` compares the records. `read_all_committed` reads the topics until every
+//! event of a history has arrived, and `read_count(n)` until there are `n` records in
 //! total. `deduplicated_texts` returns the records' payloads without duplicates.
 //!
-//! `wait_metric` waits until the metric with the given name and labels has the given value. The relay's Kafka sink is named
-//! `events`. The strings passed when a fixture, a database or topics are created only become part of their names.
+//! `wait_metric` waits until the metric with the given name and labels has the given value. The
+//! relay's Kafka sink is named `events`. The strings passed when a fixture, a database or topics
+//! are created only become part of their names.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -27,7 +30,8 @@ on_postgres!(a_producer_that_has_forgotten_its_brokers_is_replaced);
 /// The index of a private Kafka cluster's only broker.
 const ONLY_BROKER: usize = 0;
 
-/// The only broker is killed and restarted. All events arrive in order, and the replication connection stays open.
+/// The only broker is killed and restarted. All events arrive in order, and the replication
+/// connection stays open.
 async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     let mut kafka = PrivateKafka::from_pool().await;
     let topics = Topics::new(&kafka.brokers(), "away");
@@ -62,7 +66,8 @@ async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     assert_eq!(relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
 }
 
-/// The server stops in three different ways, each time while the relay is working through a backlog.
+/// The server stops in three different ways, each time while the relay is working through a
+/// backlog.
 async fn postgres_restarts_and_crashes_under_load_lose_nothing(server: Server) {
     let mut postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "restart").await;
@@ -73,12 +78,14 @@ async fn postgres_restarts_and_crashes_under_load_lose_nothing(server: Server) {
     let mut workload = Workload { transactions: 40, big: 300, ..Workload::default() };
     let mut history = workload.run(&fixture.database).await;
 
-    // `fast` and `immediate` are PostgreSQL's shutdown modes, and `crash` kills the server. Each causes at least one reconnect.
+    // `fast` and `immediate` are PostgreSQL's shutdown modes, and `crash` kills the server. Each
+    // causes at least one reconnect.
     for mode in ["fast", "crash", "immediate"] {
         relay.wait_state("streaming").await;
         read_all_committed(&history, &mut reader);
 
-        // Build a backlog while the relay is suspended. A new seed makes the workload generate different events.
+        // Build a backlog while the relay is suspended. A new seed makes the workload generate
+        // different events.
         relay.signal("STOP");
         workload.seed = workload.seed.wrapping_add(100);
         history.merge(workload.run(&fixture.database).await);
@@ -133,7 +140,8 @@ async fn the_relay_reconnects_after_its_walsender_is_terminated(server: Server) 
     assert_eq!(relay.status().await.unwrap()["reconnects"], 3);
 }
 
-/// The broker hangs and the window is full, so the relay does not read from PostgreSQL. It must still reconnect.
+/// The broker hangs and the window is full, so the relay does not read from PostgreSQL. It must
+/// still reconnect.
 async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let topics = Topics::new(&kafka.brokers(), "full");
@@ -162,13 +170,14 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=300));
 }
 
-/// A broker whose registration with the controller has expired can return metadata that lists no brokers. librdkafka then forgets
-/// all brokers and never reconnects. The sabotage puts the first producer into that state, so events arrive only if the relay
-/// replaces it.
+/// A broker whose registration with the controller has expired can return metadata that lists no
+/// brokers. librdkafka then forgets all brokers and never reconnects. The sabotage puts the first
+/// producer into that state, so events arrive only if the relay replaces it.
 #[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
-    // A relay with a single sink normally starts only once it connects. With a second sink, it starts although Kafka cannot connect.
+    // A relay with a single sink normally starts only once it connects. With a second sink, it
+    // starts although Kafka cannot connect.
     let settings = fixture.settings.clone().with("sinks.other", serde_json::json!({"stdout": {}}));
     let environment = [("PGOUTBOX_SABOTAGE", "forget_brokers")];
     let _relay = Relay::start_with(&settings, /* arguments */ &[], &environment);

@@ -1,4 +1,5 @@
-//! Tests what the health endpoints and the status report while a relay is starting or working through a backlog.
+//! Tests what the health endpoints and the status report while a relay is starting or working
+//! through a backlog.
 //!
 //! The fixture has an initialized outbox, and the settings of a relay with the Kafka sink `events`.
 
@@ -13,8 +14,8 @@ on_postgres!(
     the_confirmed_position_in_the_status_advances_during_a_backlog,
 );
 
-/// While PostgreSQL or the broker is unreachable, `/readyz` fails with the cause. `/livez` succeeds, so that an
-/// orchestrator does not restart the relay.
+/// While PostgreSQL or the broker is unreachable, `/readyz` fails with the cause. `/livez`
+/// succeeds, so that an orchestrator does not restart the relay.
 async fn a_relay_that_cannot_connect_is_live_but_not_ready(server: Server) {
     let fixture = Fixture::new(server, /* name hint */ "early").await;
     let settings = || fixture.settings.clone().with_free_http_port();

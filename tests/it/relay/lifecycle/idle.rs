@@ -1,15 +1,17 @@
-//! Tests that the slot keeps advancing while the outbox is idle and another table is written continuously.
+//! Tests that the slot keeps advancing while the outbox is idle and another table is written
+//! continuously.
 
 use super::Fixture;
 use crate::support::{Relay, Server};
 
 on_postgres!(an_idle_outbox_is_confirmed_while_others_write_without_a_pause);
 
-/// Before the relay confirms WAL without events, it checks in the catalog that the publication still includes the outbox. Here the
-/// WAL has always grown again by the time such a check completes. The relay must still confirm the position that the check was made
-/// for.
+/// Before the relay confirms WAL without events, it checks in the catalog that the publication
+/// still includes the outbox. Here the WAL has always grown again by the time such a check
+/// completes. The relay must still confirm the position that the check was made for.
 async fn an_idle_outbox_is_confirmed_while_others_write_without_a_pause(server: Server) {
-    // The fixture has an initialized outbox, and the relay's settings. The string becomes part of the database's name.
+    // The fixture has an initialized outbox, and the relay's settings. The string becomes part of
+    // the database's name.
     let fixture = Fixture::new(server, "idle").await;
     let _relay = Relay::streaming(&fixture.settings).await;
     let busy = fixture.database.connect().await;

@@ -1,6 +1,8 @@
-//! Tests what the relay reports about its events in its metrics, its status and its trace-level log.
+//! Tests what the relay reports about its events in its metrics, its status and its trace-level
+//! log.
 //!
-//! The fixture writes numbered events of the type `happened`, which the Kafka sink `events` sends to the topic `order`.
+//! The fixture writes numbered events of the type `happened`, which the Kafka sink `events` sends
+//! to the topic `order`.
 //!
 //! `wait_metric` waits until the metric with the given name and labels has the given value.
 
@@ -14,8 +16,8 @@ on_postgres!(
     aggregate_and_event_types_do_not_become_metric_labels,
 );
 
-/// Each delivery logs the event's ID, type and delay, but never its payload. One histogram measures the delay since the
-/// commit, and the other since the row's creation time.
+/// Each delivery logs the event's ID, type and delay, but never its payload. One histogram measures
+/// the delay since the commit, and the other since the row's creation time.
 async fn each_delivery_is_logged_at_trace_level_and_timed(server: Server) {
     let fixture = Fixture::new(server, "trace").await;
     let mut relay = Relay::start_with(
@@ -41,7 +43,8 @@ async fn each_delivery_is_logged_at_trace_level_and_timed(server: Server) {
     assert!(!relay.log().contains("\\\"n\\\""), "a payload was logged");
 }
 
-/// Label values never come from rows. With 10,000 aggregate types and 200 routes, there are still fewer than 200 series.
+/// Label values never come from rows. With 10,000 aggregate types and 200 routes, there are still
+/// fewer than 200 series.
 async fn aggregate_and_event_types_do_not_become_metric_labels(server: Server) {
     let database = Database::create(server, "labels").await;
     database.create_outbox().await;
@@ -65,7 +68,8 @@ async fn aggregate_and_event_types_do_not_become_metric_labels(server: Server) {
     assert!(!series.iter().any(|line| line.contains("type9") || line.contains("Type9")), "{text}");
 }
 
-/// While the only broker hangs, `blocked_by` names the oldest undelivered event, its destination and the reason.
+/// While the only broker hangs, `blocked_by` names the oldest undelivered event, its destination
+/// and the reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_names_the_event_that_holds_the_position_back() {
     let kafka = PrivateKafka::from_pool().await;

@@ -1,6 +1,7 @@
 //! Tests that `max_rate` limits the number of events that the relay delivers per second.
 //!
-//! The fixture has an initialized outbox and a topic with one partition. `payloads` returns the payloads of the given event numbers.
+//! The fixture has an initialized outbox and a topic with one partition. `payloads` returns the
+//! payloads of the given event numbers.
 
 use serde_json::json;
 use tokio::time::Instant;
@@ -10,11 +11,12 @@ use crate::support::{Reader, Relay, Server, deduplicated_texts, wait_until};
 
 on_postgres!(a_backlog_is_delivered_no_faster_than_max_rate);
 
-/// How far the count may run ahead of the rate. The limiter releases up to 50 ms of events at once, which is 2 here, and 1 is a margin.
+/// How far the count may run ahead of the rate. The limiter releases up to 50 ms of events at once,
+/// which is 2 here, and 1 is a margin.
 const MAX_BURST_EVENTS: f64 = 3.0;
 
-/// A relay that may send 40 events per second starts with a backlog of 200. No sample of its delivery count exceeds the
-/// limit, and all events arrive in order.
+/// A relay that may send 40 events per second starts with a backlog of 200. No sample of its
+/// delivery count exceeds the limit, and all events arrive in order.
 async fn a_backlog_is_delivered_no_faster_than_max_rate(server: Server) {
     let fixture = Fixture::new(server, "rate").await;
     // All events have the same key, and each has its own transaction and its number as its payload.

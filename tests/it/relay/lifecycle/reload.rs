@@ -1,11 +1,13 @@
-//! Tests configuration reloads on SIGHUP, and password rotation, which needs no reload. An invalid configuration must
-//! leave the running relay unchanged.
+//! Tests configuration reloads on SIGHUP, and password rotation, which needs no reload. An invalid
+//! configuration must leave the running relay unchanged.
 //!
-//! The fixture has an outbox for which `init` has run, and the topic `order`. `write_events` commits numbered events of one
-//! key. A workload's *history* lists its committed events, and `judge_topics` checks the records against it.
+//! The fixture has an outbox for which `init` has run, and the topic `order`. `write_events`
+//! commits numbered events of one key. A workload's *history* lists its committed events, and
+//! `judge_topics` checks the records against it.
 //!
-//! `relay.reload` rewrites the configuration file and sends SIGHUP. `wait_metric` waits until the metric with the given name and
-//! labels has the given value. The relay's role is named after the database, and its initial password is `relay`.
+//! `relay.reload` rewrites the configuration file and sends SIGHUP. `wait_metric` waits until the
+//! metric with the given name and labels has the given value. The relay's role is named after the
+//! database, and its initial password is `relay`.
 
 use std::fs;
 use std::net::TcpListener;
@@ -31,7 +33,8 @@ const APPLIED: &[&str] = &["outcome=\"applied\""];
 // A reload is refused if its configuration is invalid or fails the checks.
 const REFUSED: &[&str] = &["outcome=\"refused\""];
 
-/// One process applies five reloads, each with a different window size, and every event arrives exactly once.
+/// One process applies five reloads, each with a different window size, and every event arrives
+/// exactly once.
 async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
     let fixture = Fixture::new(server, "reload").await;
     let workload = Workload::endless();
@@ -52,8 +55,9 @@ async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
     assert_eq!(relay.metric("pgoutbox_reloads_total", REFUSED).await, Some(0.0));
 }
 
-/// The configurations have an unknown key, a changed relay name, an unreachable broker, a missing publication and an HTTP
-/// address that is in use. The relay logs each cause, and keeps its configuration and its replication connection.
+/// The configurations have an unknown key, a changed relay name, an unreachable broker, a missing
+/// publication and an HTTP address that is in use. The relay logs each cause, and keeps its
+/// configuration and its replication connection.
 async fn a_wrong_configuration_changes_nothing_and_says_why(server: Server) {
     let fixture = Fixture::new(server, "wrong").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -116,8 +120,9 @@ async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
     assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
 }
 
-/// The test broker creates topics on first use. The check that precedes a reload does not trigger that, so it finds the new topic
-/// missing. It must accept the configuration nevertheless, and the broker creates the topic when the reloaded relay uses it.
+/// The test broker creates topics on first use. The check that precedes a reload does not trigger
+/// that, so it finds the new topic missing. It must accept the configuration nevertheless, and the
+/// broker creates the topic when the reloaded relay uses it.
 async fn a_reload_may_name_a_topic_that_the_brokers_create(server: Server) {
     let fixture = Fixture::new(server, "created").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -130,8 +135,8 @@ async fn a_reload_may_name_a_topic_that_the_brokers_create(server: Server) {
     assert!(fixture.topics.exists("fresh"));
 }
 
-/// The role's password changes before the password file does. The relay loses its connection in between and halts, and
-/// reconnects once the file has the new password.
+/// The role's password changes before the password file does. The relay loses its connection in
+/// between and halts, and reconnects once the file has the new password.
 async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server: Server) {
     let fixture = Fixture::new(server, "rotated").await;
     let folder = TempDir::new().unwrap();
@@ -159,8 +164,9 @@ async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=2));
 }
 
-/// The password comes first from a file and then from a command. Rotating it causes no reconnect and no duplicates, the
-/// next connection uses the newest password, and the passwords are not logged.
+/// The password comes first from a file and then from a command. Rotating it causes no reconnect
+/// and no duplicates, the next connection uses the newest password, and the passwords are not
+/// logged.
 async fn password_rotation_under_load_does_not_end_the_session(server: Server) {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("password");

@@ -1,6 +1,7 @@
 //! Tests `pgoutbox reload`, the endpoint `/reload`, and how the status reports a refused reload.
 //!
-//! The relay and each command have their own configuration file. `relay.rewrite_config` changes the relay's file.
+//! The relay and each command have their own configuration file. `relay.rewrite_config` changes the
+//! relay's file.
 
 use serde_json::{Value, json};
 

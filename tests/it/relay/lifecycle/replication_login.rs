@@ -1,6 +1,7 @@
 //! Tests that a reload and `check` try the replication login whenever a start would need it.
 //!
-//! The fixture has an outbox that is initialized for WAL mode. The relay's role is named after the database.
+//! The fixture has an outbox that is initialized for WAL mode. The relay's role is named after the
+//! database.
 
 use super::{Fixture, payloads, wait_metric};
 use crate::admin::setup::check;
@@ -27,7 +28,8 @@ async fn a_reload_is_refused_until_its_role_may_replicate(server: Server) {
     assert_reload_needs_printed_grant(&fixture, &relay).await;
 }
 
-/// The relay holds the only walsender, and rotates to a role that inherits all its privileges except `REPLICATION`.
+/// The relay holds the only walsender, and rotates to a role that inherits all its privileges
+/// except `REPLICATION`.
 async fn a_reload_needs_no_spare_walsender(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_wal_senders", "1")]).await;
     let database = Database::create_on(&postgres.cluster(), "lastsender").await;
@@ -85,7 +87,8 @@ async fn a_switch_to_polling_needs_a_direct_connection_until_the_slot_is_drained
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=2));
 }
 
-/// Asserts that a reload of the fixture's settings is refused while delivery continues, and is applied after the fix from `check`.
+/// Asserts that a reload of the fixture's settings is refused while delivery continues, and is
+/// applied after the fix from `check`.
 async fn assert_reload_needs_printed_grant(fixture: &Fixture, relay: &Relay) {
     relay.reload(&fixture.settings);
     wait_metric(relay, RELOADS, REFUSED, 1.0).await;

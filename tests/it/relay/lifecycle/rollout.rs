@@ -1,9 +1,10 @@
-//! Tests relays that replace one another as the pods of a Kubernetes Deployment do. A new relay must pass the probes of
-//! the Helm chart before an old one is stopped.
+//! Tests relays that replace one another as the pods of a Kubernetes Deployment do. A new relay
+//! must pass the probes of the Helm chart before an old one is stopped.
 //!
-//! The `Fixture` is an initialized outbox, a Kafka topic, and the settings of a relay between them. A `Workload` writes
-//! events, and returns their *history* when it is stopped. `judge_topics` compares that with the records in Kafka.
-//! `read_count` waits until Kafka has a given total of records. The tests wait for 100 more between their steps, to show that events flow.
+//! The `Fixture` is an initialized outbox, a Kafka topic, and the settings of a relay between them.
+//! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics`
+//! compares that with the records in Kafka. `read_count` waits until Kafka has a given total of
+//! records. The tests wait for 100 more between their steps, to show that events flow.
 
 use serde_json::json;
 use tokio::time::{Instant, interval};
@@ -23,7 +24,8 @@ on_postgres!(
     a_missing_topic_keeps_a_new_relay_from_getting_ready,
 );
 
-/// Two replicas are replaced as with `maxSurge: 1` and `maxUnavailable: 0`, starting with the one that is streaming.
+/// Two replicas are replaced as with `maxSurge: 1` and `maxUnavailable: 0`, starting with the one
+/// that is streaming.
 async fn a_rollout_under_load_loses_nothing(server: Server) {
     let fixture = Fixture::new(server, "rollout").await;
     let mut pods = vec![
@@ -49,7 +51,8 @@ async fn a_rollout_under_load_loses_nothing(server: Server) {
     assert_eq!(report.duplicates, 0, "a relay that is asked to stop confirms everything");
 }
 
-/// A frozen proxy hides the relay's death from PostgreSQL, which releases the slot only after `wal_sender_timeout`.
+/// A frozen proxy hides the relay's death from PostgreSQL, which releases the slot only after
+/// `wal_sender_timeout`.
 async fn a_relay_whose_node_is_lost_is_replaced(server: Server) {
     let mut fixture = Fixture::new(server, "node").await;
     fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "5s");
@@ -71,7 +74,8 @@ async fn a_relay_whose_node_is_lost_is_replaced(server: Server) {
     report.assert_clean();
 }
 
-/// The new relay exits without ever being ready, so Kubernetes would keep restarting it and never stop the old one.
+/// The new relay exits without ever being ready, so Kubernetes would keep restarting it and never
+/// stop the old one.
 async fn a_misconfigured_relay_never_becomes_ready_and_the_old_one_continues(server: Server) {
     let fixture = Fixture::new(server, "wrong").await;
     let old = start_ready_relay(&fixture.settings).await;
@@ -98,7 +102,8 @@ async fn a_misconfigured_relay_never_becomes_ready_and_the_old_one_continues(ser
     assert_eq!(old.state().await.as_deref(), Some("streaming"));
 }
 
-/// The new relay keeps running, because it could deliver to other topics, but it must not replace a working relay.
+/// The new relay keeps running, because it could deliver to other topics, but it must not replace a
+/// working relay.
 async fn a_missing_topic_keeps_a_new_relay_from_getting_ready(server: Server) {
     // Unlike the shared broker, a private one does not create topics automatically.
     let kafka = PrivateKafka::from_pool().await;
@@ -126,7 +131,8 @@ async fn a_missing_topic_keeps_a_new_relay_from_getting_ready(server: Server) {
     new.wait_state("standby").await;
 }
 
-/// Starts a relay, and waits until it passes the chart's startup and readiness probes, polling them as the kubelet does.
+/// Starts a relay, and waits until it passes the chart's startup and readiness probes, polling them
+/// as the kubelet does.
 async fn start_ready_relay(settings: &Settings) -> Relay {
     let relay = Relay::start(&settings.clone().with_free_http_port());
     let started_at = Instant::now();

@@ -1,10 +1,11 @@
 //! Tests the handover between an active instance and a standby instance that share one slot.
 //!
-//! The fixture has an outbox and a topic with one partition. `assert_state_and_readiness` takes the expected state, and
-//! the HTTP status of `/readyz`. `wait_metric` takes a metric's name, its labels (none here) and the value to wait for.
+//! The fixture has an outbox and a topic with one partition. `assert_state_and_readiness` takes the
+//! expected state, and the HTTP status of `/readyz`. `wait_metric` takes a metric's name, its
+//! labels (none here) and the value to wait for.
 //!
-//! `write_events` commits one event for each number. The gauge `pgoutbox_active` is 1 for the instance that holds the slot, and
-//! otherwise 0.
+//! `write_events` commits one event for each number. The gauge `pgoutbox_active` is 1 for the
+//! instance that holds the slot, and otherwise 0.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
@@ -12,7 +13,8 @@ use crate::support::{Reader, Relay, Server, deduplicated_texts};
 // This registers the test in the quick suite, which `make test` runs.
 in_fast_suite!(a_relay_in_standby_takes_over_from_one_that_stops);
 
-/// The second instance is ready but idle until the first one stops. The restarted first instance then becomes the standby.
+/// The second instance is ready but idle until the first one stops. The restarted first instance
+/// then becomes the standby.
 async fn a_relay_in_standby_takes_over_from_one_that_stops(server: Server) {
     let fixture = Fixture::new(server, "standby").await;
     let mut first = Relay::streaming(&fixture.settings).await;
@@ -42,7 +44,8 @@ async fn a_relay_in_standby_takes_over_from_one_that_stops(server: Server) {
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=6));
 }
 
-/// Waits until `relay` is a standby, and asserts that it is ready, inactive, and names the walsender that holds the slot.
+/// Waits until `relay` is a standby, and asserts that it is ready, inactive, and names the
+/// walsender that holds the slot.
 async fn assert_standby(relay: &mut Relay, fixture: &Fixture) {
     relay.wait_state("standby").await;
     assert_state_and_readiness(relay, "standby", 200).await;

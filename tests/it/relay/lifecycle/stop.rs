@@ -1,10 +1,12 @@
-//! Tests the graceful stop on SIGTERM or SIGINT. The relay finishes the current transaction, waits up to `grace_period`
-//! for acknowledgements, and confirms only what has been delivered.
+//! Tests the graceful stop on SIGTERM or SIGINT. The relay finishes the current transaction, waits
+//! up to `grace_period` for acknowledgements, and confirms only what has been delivered.
 //!
-//! The fixture has an initialized outbox and its topic. `write_events` inserts the events with the given numbers, all of one key.
+//! The fixture has an initialized outbox and its topic. `write_events` inserts the events with the
+//! given numbers, all of one key.
 //!
-//! A `Workload` writes random events, and returns their *history* when it is stopped. `judge_topics` compares that history with the
-//! records in Kafka, and `assert_clean` allows identical duplicates, but no lost, altered or reordered event.
+//! A `Workload` writes random events, and returns their *history* when it is stopped.
+//! `judge_topics` compares that history with the records in Kafka, and `assert_clean` allows
+//! identical duplicates, but no lost, altered or reordered event.
 
 use std::time::Duration;
 
@@ -24,7 +26,8 @@ on_postgres!(
     a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_signal
 );
 
-/// The relay waits for its acknowledgements and confirms them before it exits, so a restart causes no duplicates.
+/// The relay waits for its acknowledgements and confirms them before it exits, so a restart causes
+/// no duplicates.
 async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
     let fixture = Fixture::new(server, "stop").await;
     let workload = Workload::endless();
@@ -44,8 +47,9 @@ async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
     assert_eq!(report.duplicates, 0);
 }
 
-/// The relay is stopped within a transaction of 3,000 events, which it finishes. By then it may have read the next transaction too,
-/// but it does not send that one. It must therefore not confirm the end of the WAL, as it otherwise does when the server is idle.
+/// The relay is stopped within a transaction of 3,000 events, which it finishes. By then it may
+/// have read the next transaction too, but it does not send that one. It must therefore not confirm
+/// the end of the WAL, as it otherwise does when the server is idle.
 async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(server: Server) {
     let database = Database::create(server, "within").await;
     database.create_outbox().await;
@@ -60,7 +64,8 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
         database.sql().run(&insert).await;
     }
 
-    // The rate limit and the small window keep the relay within the first transaction for about three seconds.
+    // The rate limit and the small window keep the relay within the first transaction for about
+    // three seconds.
     let slow = settings.clone().with("max_rate", 1000);
     let mut relay = Relay::start(&slow.with("source.postgres.window", json!({"events": 10})));
     relay.wait_printed(1).await;
@@ -74,8 +79,8 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
     assert_eq!(relay.wait_printed(1).await.len(), 1);
 }
 
-/// While the only broker hangs, a stop ends after the grace period and logs how many events will be redelivered. A second
-/// signal ends the relay immediately. Neither loses an event.
+/// While the only broker hangs, a stop ends after the grace period and logs how many events will be
+/// redelivered. A second signal ends the relay immediately. Neither loses an event.
 async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_signal(
     server: Server,
 ) {
@@ -105,7 +110,8 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     let mut relay = Relay::streaming(&fixture.settings).await;
     kafka.signal(broker, "STOP");
     fixture.write_events(4..=4).await;
-    // Wait until the relay has read event 4, after the three redelivered ones. Without an unacknowledged event, it would exit at once.
+    // Wait until the relay has read event 4, after the three redelivered ones. Without an
+    // unacknowledged event, it would exit at once.
     let has_read_all =
         |status: &Value| status["events_received"].as_u64().is_some_and(|count| count >= 4);
     relay.wait_status("the fourth event", has_read_all).await;
@@ -114,7 +120,8 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     let readyz_status = 503;
     assert_state_and_readiness(&relay, "stopping", readyz_status).await;
     relay.signal("INT");
-    // Exit code 1 shows that the second signal ended the relay. After the grace period, the code would be 0.
+    // Exit code 1 shows that the second signal ended the relay. After the grace period, the code
+    // would be 0.
     assert_eq!(relay.wait_exit().await.code(), Some(1));
 
     kafka.signal(broker, "CONT");
@@ -129,8 +136,9 @@ async fn wait_received(relay: &Relay, events: f64) {
     super::wait_metric(relay, "pgoutbox_events_received_total", &[], events).await;
 }
 
-/// A dropped payload column halts the relay within a transaction, whose commit it therefore never reaches. The relay must
-/// stop without waiting for it, and must log that the transaction is unfinished.
+/// A dropped payload column halts the relay within a transaction, whose commit it therefore never
+/// reaches. The relay must stop without waiting for it, and must log that the transaction is
+/// unfinished.
 async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Server) {
     let fixture = Fixture::new(server, "within").await;
     let long_grace = fixture.settings.clone().with("grace_period", "1h");
@@ -144,7 +152,8 @@ async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Serv
     sql.run(insert).await;
     sql.run("COMMIT").await;
 
-    // A relay that is already running would open a new session for the migration, so the stop could come between two sessions.
+    // A relay that is already running would open a new session for the migration, so the stop could
+    // come between two sessions.
     let mut relay = Relay::start(&long_grace);
     // Waiting for event 1 ensures that the relay is really within the transaction.
     wait_received(&relay, 1.0).await;

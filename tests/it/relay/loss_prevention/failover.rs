@@ -1,10 +1,12 @@
-//! Tests polling across a failover to a lagging standby. The new primary reuses transaction IDs that the relay has already
-//! passed on the old one, and the relay must not skip the rows that get those IDs.
+//! Tests polling across a failover to a lagging standby. The new primary reuses transaction IDs
+//! that the relay has already passed on the old one, and the relay must not skip the rows that get
+//! those IDs.
 //!
-//! The source mode `table` is polling. `insert(sql, table, payload)` commits an event, which its payload then identifies.
+//! The source mode `table` is polling. `insert(sql, table, payload)` commits an event, which its
+//! payload then identifies.
 //!
-//! The `*_COLUMN` and `*_COLUMNS` constants define an ordinary outbox. `POLLING_COLUMNS` includes `xid`, the ID of the transaction
-//! that wrote the row, by which the poller tracks its progress.
+//! The `*_COLUMN` and `*_COLUMNS` constants define an ordinary outbox. `POLLING_COLUMNS` includes
+//! `xid`, the ID of the transaction that wrote the row, by which the poller tracks its progress.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};
@@ -48,14 +50,16 @@ async fn polling_delivers_the_events_of_a_promoted_standby() {
     .await;
     consume_xids(sql, 200).await;
 
-    // The relay stores its progress only periodically. After these quick events, its progress in memory is ahead of the stored one.
+    // The relay stores its progress only periodically. After these quick events, its progress in
+    // memory is ahead of the stored one.
     for payload in ["one", "two", "three"] {
         insert(sql, "outbox", payload).await;
         wait_delivered(&relay, payload).await;
     }
 
-    // Suspend the relay during the failover. The row `reused xid` gets a transaction ID that the relay has already passed. The new
-    // primary then overtakes the old one's IDs, so that the relay cannot tell from the current ID that they went back.
+    // Suspend the relay during the failover. The row `reused xid` gets a transaction ID that the
+    // relay has already passed. The new primary then overtakes the old one's IDs, so that the
+    // relay cannot tell from the current ID that they went back.
     relay.signal("STOP");
     primary.kill();
     standby.promote().await;

@@ -1,8 +1,9 @@
-//! Tests that retention keeps the outbox row of an event that exceeds `max_event_size`. Such an event is parked without
-//! its payload, so the row holds the only copy.
+//! Tests that retention keeps the outbox row of an event that exceeds `max_event_size`. Such an
+//! event is parked without its payload, so the row holds the only copy.
 //!
-//! `COMMON_COLUMNS` and `POLLING_COLUMNS` are the columns of an ordinary outbox except `id`. `insert` commits a row with the given
-//! payload and the aggregate ID `a`. `try_clean` runs `pgoutbox clean`, and returns whether it succeeded.
+//! `COMMON_COLUMNS` and `POLLING_COLUMNS` are the columns of an ordinary outbox except `id`.
+//! `insert` commits a row with the given payload and the aggregate ID `a`. `try_clean` runs
+//! `pgoutbox clean`, and returns whether it succeeded.
 
 use super::*;
 use crate::support::Server;
@@ -12,8 +13,8 @@ on_postgres!(an_oversized_payload_survives_clean_whatever_its_id);
 async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
     let database = Database::create(server, "onlycopy").await;
     let sql = database.sql();
-    // Each table has a different kind of ID, by which the parked event must be matched to its row. In the last table,
-    // `outbox_4`, the ID alone is not unique.
+    // Each table has a different kind of ID, by which the parked event must be matched to its row.
+    // In the last table, `outbox_4`, the ID alone is not unique.
     let id_definitions = [
         "bytea PRIMARY KEY DEFAULT uuid_send(gen_random_uuid())",
         r"text PRIMARY KEY DEFAULT 'ü\' || gen_random_uuid()",
@@ -21,7 +22,8 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
         "timestamptz PRIMARY KEY DEFAULT clock_timestamp()",
         "int DEFAULT 1, PRIMARY KEY (aggregate_id, id)",
     ];
-    // With the defaults in `COMMON_COLUMNS`, new rows are already old enough for `pgoutbox clean` to delete.
+    // With the defaults in `COMMON_COLUMNS`, new rows are already old enough for `pgoutbox clean`
+    // to delete.
     for (n, id) in id_definitions.iter().enumerate() {
         sql.run(&format!("CREATE TABLE outbox_{n} (id {id}, {COMMON_COLUMNS}, {POLLING_COLUMNS})"))
             .await;
@@ -40,10 +42,12 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
         .await;
     }
 
-    // Insert a newer row, and run `clean` until that is deleted. By then `clean` has had its chance to delete the large rows too.
+    // Insert a newer row, and run `clean` until that is deleted. By then `clean` has had its chance
+    // to delete the large rows too.
     clean_until_new_row_is_deleted(&database, &low_limit, "outbox_0").await;
     assert!(relay.terminate().await.success());
-    // A large row must also survive while its table has another name than when its event was parked.
+    // A large row must also survive while its table has another name than when its event was
+    // parked.
     sql.run("ALTER TABLE outbox_1 RENAME TO outbox_renamed").await;
     assert!(try_clean(&database, &low_limit));
     sql.run("ALTER TABLE outbox_renamed RENAME TO outbox_1").await;

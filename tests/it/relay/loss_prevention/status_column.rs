@@ -1,9 +1,10 @@
-//! Tests that polling by a status column neither skips nor deletes an undelivered row. The mode `table` selects polling,
-//! and the setting `mark` names the status column.
+//! Tests that polling by a status column neither skips nor deletes an undelivered row. The mode
+//! `table` selects polling, and the setting `mark` names the status column.
 //!
-//! `settings_for_mode` takes the mode and the table's entry in `source.postgres.tables`. `try_clean` runs `pgoutbox clean`, and returns
-//! whether it succeeded. New rows are backdated, so their age never keeps that command from deleting them.
-//! `insert` and `wait_delivered` identify an event by its payload, which is their last argument.
+//! `settings_for_mode` takes the mode and the table's entry in `source.postgres.tables`.
+//! `try_clean` runs `pgoutbox clean`, and returns whether it succeeded. New rows are backdated, so
+//! their age never keeps that command from deleting them. `insert` and `wait_delivered` identify an
+//! event by its payload, which is their last argument.
 //!
 //! The `*_COLUMN` and `*_COLUMNS` constants define an ordinary outbox without a status column.
 
@@ -16,7 +17,8 @@ on_postgres!(
     rows_that_share_an_id_are_all_delivered,
 );
 
-/// By default, NULL means unprocessed, so every row of a column that defaults to `false` would count as processed.
+/// By default, NULL means unprocessed, so every row of a column that defaults to `false` would
+/// count as processed.
 async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server: Server) {
     for definition in ["boolean NOT NULL DEFAULT false", "boolean DEFAULT false"] {
         let database = Database::create(server, "nevernull").await;
@@ -36,8 +38,8 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
         assert!(
             !Relay::command(&wrong, "init", &["--url", &database.admin_url()]).status.success()
         );
-        // `Refusal::from_run` starts `pgoutbox run`, and captures the error and the fix with which it exits. The error must name the
-        // column.
+        // `Refusal::from_run` starts `pgoutbox run`, and captures the error and the fix with which
+        // it exits. The error must name the column.
         let refusal = Refusal::from_run(&wrong, /* arguments */ &[])
             .await
             .assert_error(/* exit code */ 1, &["`published`"]);
@@ -49,7 +51,8 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
         let fixed = settings_for_mode(&database, "table", table);
         Relay::init(&fixed, &database.admin_url());
 
-        // `clean` uses the status column definition that `init` stored, so it keeps the row even with the wrong settings.
+        // `clean` uses the status column definition that `init` stored, so it keeps the row even
+        // with the wrong settings.
         assert!(try_clean(&database, &wrong));
         assert_eq!(count_rows(&database, "outbox").await, 1);
         wait_delivered(&Relay::streaming(&fixed).await, "unsent").await;
@@ -69,12 +72,14 @@ async fn rows_with_an_unknown_status_are_not_cleaned(server: Server) {
     let _relay = init_and_start_relay(&database, &settings).await;
     // Neither status is one of the two configured values.
     sql.run("INSERT INTO outbox (status) VALUES ('NEW'), (NULL)").await;
-    // Once a later row has been delivered and deleted, `clean` has had its chance to delete these two.
+    // Once a later row has been delivered and deleted, `clean` has had its chance to delete these
+    // two.
     clean_until_new_row_is_deleted(&database, &settings, "outbox").await;
     assert_eq!(count_rows(&database, "outbox").await, 2);
 }
 
-/// Marking one row must not mark the others with its ID, whichever unique key the table has, if any.
+/// Marking one row must not mark the others with its ID, whichever unique key the table has, if
+/// any.
 async fn rows_that_share_an_id_are_all_delivered(server: Server) {
     for constraint in
         [", PRIMARY KEY (aggregate_id, id)", ", UNIQUE (aggregate_id, created_at)", ""]
@@ -86,7 +91,8 @@ async fn rows_that_share_an_id_are_all_delivered(server: Server) {
         let settings = settings_for_mode(&database, "table", json!("public.outbox"));
         let mut relay = init_and_start_relay(&database, &settings).await;
 
-        // All 5,100 rows have the ID 1, and the poller reads at most 5,000 at once. Marking by ID would skip the last 100.
+        // All 5,100 rows have the ID 1, and the poller reads at most 5,000 at once. Marking by ID
+        // would skip the last 100.
         sql.run("INSERT INTO outbox (id, aggregate_id, payload) SELECT 1, n, n FROM generate_series(1, 5100) AS n").await;
         wait_until("every row to be marked", async || {
             (count_rows(&database, "outbox WHERE processed_at IS NULL").await == 0).then_some(())

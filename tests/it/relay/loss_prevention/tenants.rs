@@ -1,11 +1,13 @@
-//! Tests polling of one table per tenant, selected by a name pattern. A table that is unreadable during a migration, or
-//! that starts to match the pattern later, must lose no events while the other tables advance.
+//! Tests polling of one table per tenant, selected by a name pattern. A table that is unreadable
+//! during a migration, or that starts to match the pattern later, must lose no events while the
+//! other tables advance.
 //!
-//! The mode `table` means polling. Rows are dated two days back, so `try_clean`, which runs `pgoutbox clean --keep 1d`,
-//! deletes all that count as processed. The tests identify an event by its payload.
+//! The mode `table` means polling. Rows are dated two days back, so `try_clean`, which runs
+//! `pgoutbox clean --keep 1d`, deletes all that count as processed. The tests identify an event by
+//! its payload.
 //!
-//! The `*_COLUMN` and `*_COLUMNS` constants define an outbox that is polled by transaction ID. The relay's role is named after the
-//! database.
+//! The `*_COLUMN` and `*_COLUMNS` constants define an outbox that is polled by transaction ID. The
+//! relay's role is named after the database.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};
@@ -28,8 +30,9 @@ async fn a_tenant_with_swapped_columns_loses_nothing(server: Server) {
     assert_migration_loses_nothing(server, swap, swap).await;
 }
 
-/// Asserts that an event in `tenant_b` survives retention and is delivered after a migration, during which only
-/// `tenant_a` advances. `begin_sql` makes `tenant_b` unreadable, and `end_sql` restores it.
+/// Asserts that an event in `tenant_b` survives retention and is delivered after a migration,
+/// during which only `tenant_a` advances. `begin_sql` makes `tenant_b` unreadable, and `end_sql`
+/// restores it.
 async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql: &str) {
     // On the shared server, an open migration would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
@@ -49,7 +52,8 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     insert(sql, "tenant_b", "before").await;
     migration.run(begin_sql).await;
     let mut relay = Relay::streaming(&settings).await;
-    // Delivering these later rows moves the relay's progress past the transaction of `before`, which it cannot read yet.
+    // Delivering these later rows moves the relay's progress past the transaction of `before`,
+    // which it cannot read yet.
     for payload in ["one", "two"] {
         insert(sql, "tenant_a", payload).await;
         wait_delivered(&relay, payload).await;
@@ -80,8 +84,9 @@ async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Ser
     )
     .await;
 
-    // Write `seed` while its table does not match the pattern. Delivering the later row `other` moves the relay's progress past the
-    // transaction of `seed`, which must be delivered nevertheless.
+    // Write `seed` while its table does not match the pattern. Delivering the later row `other`
+    // moves the relay's progress past the transaction of `seed`, which must be delivered
+    // nevertheless.
     insert(sql, "staged", "seed").await;
     insert(sql, "tenant_a", "other").await;
     wait_delivered(&relay, "other").await;

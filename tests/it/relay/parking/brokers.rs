@@ -1,11 +1,13 @@
-//! Tests parking during a broker outage. If another sink is available, the relay parks the unavailable broker's events
-//! and keeps delivering the others. Otherwise, it leaves the events in the WAL.
+//! Tests parking during a broker outage. If another sink is available, the relay parks the
+//! unavailable broker's events and keeps delivering the others. Otherwise, it leaves the events in
+//! the WAL.
 //!
-//! The private Kafka cluster has one broker, whose index is 0. `judge_topics` and `judge_queues` compare the delivered
-//! events with the history of the committed ones. `write_events` takes an aggregate type, a key and the events' numbers.
+//! The private Kafka cluster has one broker, whose index is 0. `judge_topics` and `judge_queues`
+//! compare the delivered events with the history of the committed ones. `write_events` takes an
+//! aggregate type, a key and the events' numbers.
 //!
-//! The default Kafka sink is named `events`. `parked_numbers("parked")` returns the numbers of the events that are parked now, and
-//! `wait_parked` waits until those are exactly the given ones.
+//! The default Kafka sink is named `events`. `parked_numbers("parked")` returns the numbers of the
+//! events that are parked now, and `wait_parked` waits until those are exactly the given ones.
 
 use serde_json::{Value, json};
 
@@ -81,8 +83,8 @@ async fn kafka_delivery_continues_during_a_rabbitmq_outage(version: RabbitVersio
     fixture.assert_all_delivered(&load.stop().await, &mut rabbit_reader).await;
 }
 
-/// With its only sink unavailable, the relay parks nothing even when the window is full. Parking would make room for later events,
-/// but those could not be delivered either.
+/// With its only sink unavailable, the relay parks nothing even when the window is full. Parking
+/// would make room for later events, but those could not be delivered either.
 async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     let mut kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "alone").await;
@@ -102,8 +104,8 @@ async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     let is_full =
         |status: &Value| status["window_events"].as_u64().is_some_and(|count| count >= 20);
     relay.wait_status("a full window", is_full).await;
-    // Let time pass, by waiting for three of the relay's status updates to PostgreSQL. A relay that was going to park its held
-    // events would have done so by then.
+    // Let time pass, by waiting for three of the relay's status updates to PostgreSQL. A relay that
+    // was going to park its held events would have done so by then.
     database.check_during_status_updates(/* count */ 3, async |_| {}).await;
     assert!(database.parked_numbers("parked").await.is_empty());
 
@@ -139,7 +141,8 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     kafka.start_again(/* broker */ 0).await;
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
-    // Use a new reader, because the fixture's Kafka consumer was idle during the outage and might not reconnect.
+    // Use a new reader, because the fixture's Kafka consumer was idle during the outage and might
+    // not reconnect.
     let mut reader = Reader::new(&fixture.topics);
     let records = reader.read_to_end();
     let numbers: Vec<u32> = records.iter().map(|record| event_number(record.text())).collect();
@@ -175,7 +178,8 @@ impl TwoBrokerFixture {
         Self { settings, database, topics, rabbit }
     }
 
-    /// Returns a background writer that commits orders and payments for 20 aggregates. Stopping it returns the history of its events.
+    /// Returns a background writer that commits orders and payments for 20 aggregates. Stopping it
+    /// returns the history of its events.
     fn workload(&self) -> Workload {
         Workload { types: &["order", "payment"], aggregates: 20, ..Workload::endless() }
     }
@@ -184,7 +188,8 @@ impl TwoBrokerFixture {
         RabbitReader::new(&self.rabbit, &["payment"]).await
     }
 
-    /// Waits for all committed events in `history`, and asserts that both brokers have theirs in order.
+    /// Waits for all committed events in `history`, and asserts that both brokers have theirs in
+    /// order.
     async fn assert_all_delivered(
         &self,
         history: &crate::checker::History,

@@ -1,12 +1,13 @@
-//! Tests `pgoutbox parked`, which lists, retries and skips the held and parked events of a running relay.
-//! The tests identify each event by the number in its payload.
+//! Tests `pgoutbox parked`, which lists, retries and skips the held and parked events of a running
+//! relay. The tests identify each event by the number in its payload.
 //!
-//! The fixture has an initialized outbox, and a topic for each of the aggregate types `order` and `refund`. Events are
-//! written with their aggregate type, key and numbers. `parked_numbers` lists the stored events in the given state.
+//! The fixture has an initialized outbox, and a topic for each of the aggregate types `order` and
+//! `refund`. Events are written with their aggregate type, key and numbers. `parked_numbers` lists
+//! the stored events in the given state.
 //!
-//! `run_parked` runs the command, `run_parked_ok` also asserts its success, and `list_parked` returns the events of `parked list
-//! --json`. Listing makes the relay park its held events at once. A topic with `REJECT_LARGE_EVENTS` rejects only the events of
-//! `write_large_event`.
+//! `run_parked` runs the command, `run_parked_ok` also asserts its success, and `list_parked`
+//! returns the events of `parked list --json`. Listing makes the relay park its held events at
+//! once. A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`.
 
 use serde_json::Value;
 
@@ -90,7 +91,8 @@ async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Serve
     fixture.assert_delivered("order", [2, 3, 4, 1]);
 }
 
-/// An event must match all given filters. Without a filter, `retry` and `skip` fail and suggest `--all`.
+/// An event must match all given filters. Without a filter, `retry` and `skip` fail and suggest
+/// `--all`.
 async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
     let fixture = Fixture::new(server, "choose").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
@@ -108,7 +110,8 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
 
     let order = fixture.topics.name("order");
     let refund = fixture.topics.name("refund");
-    // Each case gives the options and the numbers of the matching events. `--to` takes a topic, or the sink `events`.
+    // Each case gives the options and the numbers of the matching events. `--to` takes a topic, or
+    // the sink `events`.
     for (options, expected) in [
         (&["--key", "a"][..], &[1, 3][..]),
         (&["--to", &order], &[1, 2]),
@@ -182,8 +185,8 @@ async fn skip_requires_the_configured_http_token(server: Server) {
     fixture.assert_delivered("order", [2]);
 }
 
-/// Waits until `parked list` shows at least `count` events, and returns them. A single listing could come too early, before the
-/// relay has read the events from the WAL.
+/// Waits until `parked list` shows at least `count` events, and returns them. A single listing
+/// could come too early, before the relay has read the events from the WAL.
 async fn wait_listed(settings: &Settings, count: usize) -> Vec<Value> {
     wait_until(&format!("{count} events in the list"), async || {
         let events = list_parked(settings, &[]);

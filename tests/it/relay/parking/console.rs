@@ -1,7 +1,9 @@
-//! Tests that an operator can handle an incident in the web UI with only the keyboard, on a desktop and on a phone.
+//! Tests that an operator can handle an incident in the web UI with only the keyboard, on a desktop
+//! and on a phone.
 //!
-//! The fixture has an outbox, the sink `events` and the topic `order`. Its methods write events by aggregate type, key and event
-//! number. `browser.activate` moves the focus to an element with the Tab key, and presses Enter.
+//! The fixture has an outbox, the sink `events` and the topic `order`. Its methods write events by
+//! aggregate type, key and event number. `browser.activate` moves the focus to an element with the
+//! Tab key, and presses Enter.
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Browser, Relay, Server};
@@ -11,7 +13,8 @@ const HTML: &str = "<img src=x>";
 const PAUSE_OR_RESUME_BUTTON: &str = "#flow-sinks button";
 const CONFIRM_BUTTON: &str = "dialog[open] [type=submit]";
 
-/// A script that returns once the page has polled twice more, and so has displayed at least one response.
+/// A script that returns once the page has polled twice more, and so has displayed at least one
+/// response.
 const AWAIT_REFRESH: &str = "new Promise((done) => {
   const realFetch = window.fetch;
   let polls = 0;
@@ -67,7 +70,8 @@ async fn replay_a_key(fixture: &mut Fixture, browser: &mut Browser) {
     assert_eq!(fixture.reader.read_to_end().len(), records_before, "the plan has sent an event");
 
     browser.activate(CONFIRM_BUTTON).await;
-    // The progress can appear while the modal dialog, which keeps the focus, still polls for its own answer.
+    // The progress can appear while the modal dialog, which keeps the focus, still polls for its
+    // own answer.
     browser.wait_for("body:not(:has(dialog[open]))", &[]).await;
     browser.wait_for("#resend-progress", &["Done: sent 1 of 1 event"]).await;
     assert!(fixture.reader.read_to_end().len() > records_before);

@@ -1,7 +1,9 @@
-//! Tests that the web UI states an error once, pages through parked events, and retries one of them, in a real browser.
+//! Tests that the web UI states an error once, pages through parked events, and retries one of
+//! them, in a real browser.
 //!
-//! The fixture has an outbox and the topics `order` and `refund`. Its methods write events by aggregate type, key and event number.
-//! `browser.activate` moves the focus to an element with the Tab key, and presses Enter.
+//! The fixture has an outbox and the topics `order` and `refund`. Its methods write events by
+//! aggregate type, key and event number. `browser.activate` moves the focus to an element with the
+//! Tab key, and presses Enter.
 
 use serde_json::json;
 
@@ -106,13 +108,15 @@ async fn retry_now_retries_only_the_open_key() {
     assert_appears_once(&mut browser, "exceeds the size limit").await;
     assert_appears_once(&mut browser, "illegal_topic").await;
 
-    // The topic still rejects the event, so no automatic retry can remove the button. The relay counts both events of the key.
+    // The topic still rejects the event, so no automatic retry can remove the button. The relay
+    // counts both events of the key.
     browser.activate(KEY_BUTTONS).await;
     browser.activate("[data-key=event-retry]").await;
     browser.wait_for("#notice", &["Asked the relay to retry 2 events"]).await;
     browser.wait_for("#happened", &["an operator retried 2 parked events"]).await;
 
-    // With its default settings, the topic accepts the event. On a slow machine, an automatic retry may remove the button first.
+    // With its default settings, the topic accepts the event. On a slow machine, an automatic retry
+    // may remove the button first.
     fixture.topics.configure("order", &[]).await;
     browser.evaluate("document.querySelector('[data-key=event-retry]')?.click()").await;
     fixture.assert_delivered("order", [1, 2]);
@@ -140,7 +144,8 @@ async fn assert_appears_once(browser: &mut Browser, error: &str) {
     assert_eq!(page.matches(error).count(), 1, "`{error}` in:\n{page}");
 }
 
-/// Turns a list of 12 entries to its second page and back, and returns all entries. `entries` and `pager` are CSS selectors.
+/// Turns a list of 12 entries to its second page and back, and returns all entries. `entries` and
+/// `pager` are CSS selectors.
 async fn read_both_pages(browser: &mut Browser, entries: &str, pager: &str) -> Vec<String> {
     let next_button = format!("{pager} [data-key=next]");
     let previous_button = format!("{pager} [data-key=previous]");

@@ -1,11 +1,14 @@
-//! Tests that a parked event gets the same Kafka key and ordering key as one that is delivered directly, also if a Kafka
-//! Connect converter encodes the key or if it comes from a member of a JSON column.
+//! Tests that a parked event gets the same Kafka key and ordering key as one that is delivered
+//! directly, also if a Kafka Connect converter encodes the key or if it comes from a member of a
+//! JSON column.
 //!
-//! The fixture has an initialized outbox, and a topic for the aggregate type `order`. Its methods write events by aggregate
-//! type, key and number, and identify delivered and parked events by that number.
+//! The fixture has an initialized outbox, and a topic for the aggregate type `order`. Its methods
+//! write events by aggregate type, key and number, and identify delivered and parked events by that
+//! number.
 //!
-//! A topic with `REJECT_LARGE_EVENTS` rejects events above 2,000 bytes, such as those of `write_large_event`. `with_short_waits`
-//! makes the relay park and retry within seconds. The relay's role and publication are named after the database.
+//! A topic with `REJECT_LARGE_EVENTS` rejects events above 2,000 bytes, such as those of
+//! `write_large_event`. `with_short_waits` makes the relay park and retry within seconds. The
+//! relay's role and publication are named after the database.
 
 use serde_json::json;
 
@@ -18,7 +21,8 @@ on_postgres!(
     a_member_of_a_json_column_orders_parked_events,
 );
 
-/// The key's Connect schema depends on the column's NOT NULL and default, which `pgoutbox.parked` does not store.
+/// The key's Connect schema depends on the column's NOT NULL and default, which `pgoutbox.parked`
+/// does not store.
 async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     let mut fixture = Fixture::with_short_waits(server, "schema").await;
     let alter_key_column =
@@ -45,7 +49,8 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     }
 }
 
-/// The table is dropped before the relay reads its event from the WAL, so the catalog no longer describes its columns.
+/// The table is dropped before the relay reads its event from the WAL, so the catalog no longer
+/// describes its columns.
 async fn an_event_of_a_dropped_table_keeps_the_schema_of_its_key(server: Server) {
     let mut fixture = Fixture::with_short_waits(server, "dropped").await;
     let sql = fixture.database.sql();
@@ -76,7 +81,8 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
     let settings = settings.with("routes.0.key", "${payload.meta.key}");
     let _relay = Relay::streaming(&settings).await;
 
-    // The aggregate IDs all differ, but events 1 and 2 share `meta.key`. Event 1 is too large, so event 2 must wait.
+    // The aggregate IDs all differ, but events 1 and 2 share `meta.key`. Event 1 is too large, so
+    // event 2 must wait.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
         SELECT 'order', n, 'happened', jsonb_build_object('n', n, 'meta', jsonb_build_object('key', key), 'p', repeat('p', size))
         FROM (VALUES (1, 'a', 3000), (2, 'a', 0), (3, 'b', 0)) AS given (n, key, size)";
@@ -92,8 +98,8 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
     assert_eq!(keys, [b"b", b"a", b"a"]);
 }
 
-/// Retries all parked events without waiting for their backoff. The error "no matching events" is accepted, because the relay's
-/// automatic retry may already have delivered them.
+/// Retries all parked events without waiting for their backoff. The error "no matching events" is
+/// accepted, because the relay's automatic retry may already have delivered them.
 fn retry_now(settings: &Settings) {
     let output = Relay::subcommand(settings, "parked", &["retry", "--all"]);
     let errors = String::from_utf8_lossy(&output.stderr);

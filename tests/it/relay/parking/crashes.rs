@@ -1,16 +1,19 @@
-//! Tests crashes and takeovers while events are being parked, or *drained*: delivered from the store and removed from it.
-//! The checker then compares Kafka's records with the committed events. No event may be missing or out of order, and the
-//! last record of each key must be its newest event.
+//! Tests crashes and takeovers while events are being parked, or *drained*: delivered from the
+//! store and removed from it. The checker then compares Kafka's records with the committed events.
+//! No event may be missing or out of order, and the last record of each key must be its newest
+//! event.
 //!
-//! A *crash point* is a sabotage, such as `die_before_parking`, that makes the relay's process die at that step.
-//! `small_unless_soak` returns its first count in a normal run, and its second in the long soak run.
+//! A *crash point* is a sabotage, such as `die_before_parking`, that makes the relay's process die
+//! at that step. `small_unless_soak` returns its first count in a normal run, and its second in the
+//! long soak run.
 //!
-//! `judge_topics` runs the checker on a workload's *history*, which lists its events, and `assert_newest_last` asserts the
-//! conditions above. A key *returns*, as in `die_before_return`, when its parked events are drained and its new events are sent
-//! directly again.
+//! `judge_topics` runs the checker on a workload's *history*, which lists its events, and
+//! `assert_newest_last` asserts the conditions above. A key *returns*, as in `die_before_return`,
+//! when its parked events are drained and its new events are sent directly again.
 //!
-//! `reader.read_count(n)` waits until the topics have `n` records in total, and `read_all_committed` until they have every committed
-//! event. `with_short_waits` makes the relay park held events after 1 s, and limits its backoff to 3 s.
+//! `reader.read_count(n)` waits until the topics have `n` records in total, and
+//! `read_all_committed` until they have every committed event. `with_short_waits` makes the relay
+//! park held events after 1 s, and limits its backoff to 3 s.
 
 use rand::Rng;
 use std::collections::HashSet;
@@ -57,7 +60,8 @@ async fn a_crash_while_draining_loses_nothing(server: Server) {
         .await;
 }
 
-/// The relay dies when all of a key's parked events are delivered, just before it sends the key's new events directly.
+/// The relay dies when all of a key's parked events are delivered, just before it sends the key's
+/// new events directly.
 async fn a_crash_before_a_key_resumes_direct_delivery_loses_nothing(server: Server) {
     Fixture::new(server, "return")
         .await
@@ -65,7 +69,8 @@ async fn a_crash_before_a_key_resumes_direct_delivery_loses_nothing(server: Serv
         .await;
 }
 
-/// The relay dies when a key's parked events have been removed from the store, and the key's new events are in flight.
+/// The relay dies when a key's parked events have been removed from the store, and the key's new
+/// events are in flight.
 async fn a_crash_after_a_key_resumes_direct_delivery_loses_nothing(server: Server) {
     Fixture::new(server, "returned")
         .await
@@ -77,7 +82,8 @@ async fn crashes_at_random_moments_lose_nothing(server: Server) {
     let fixture = Fixture::new(server, "random").await;
     let load = fixture.start_workload().await;
     let mut reader = Reader::new(&fixture.topics);
-    // The rounds cycle through three phases: the topics reject events, recover while the relay runs, and stay healthy.
+    // The rounds cycle through three phases: the topics reject events, recover while the relay
+    // runs, and stay healthy.
     for round in 0..small_unless_soak(8, 50) {
         if round % 3 == 0 {
             fixture.start_rejecting().await;
@@ -94,7 +100,8 @@ async fn crashes_at_random_moments_lose_nothing(server: Server) {
     fixture.finish_and_check(load).await;
 }
 
-/// The active relay is suspended while it has parked events, and resumes after a second one has taken over the slot.
+/// The active relay is suspended while it has parked events, and resumes after a second one has
+/// taken over the slot.
 async fn a_second_relay_takes_over_what_is_parked(server: Server) {
     let mut fixture = Fixture::new(server, "takeover").await;
     fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "4s");
@@ -115,8 +122,8 @@ async fn a_second_relay_takes_over_what_is_parked(server: Server) {
     }
 
     relay.wait_status("nothing to be parked", |it| it["parked"]["events"] == 0).await;
-    // Records that were queued in the suspended relay's producer arrive late, as duplicates. A key only ends on its newest
-    // event once the workload has written to it again.
+    // Records that were queued in the suspended relay's producer arrive late, as duplicates. A key
+    // only ends on its newest event once the workload has written to it again.
     wait_for_a_new_event_of_every_key(&fixture.topics);
     drop(relay);
     fixture.finish_and_check(load).await;
@@ -155,14 +162,16 @@ async fn a_topic_is_given_a_partition_while_its_events_are_parked(server: Server
     let history = load.stop().await;
     let mut reader = Reader::new(&fixture.topics);
     let records = read_all_committed(&history, &mut reader);
-    // Aggregates are expected to move to other partitions, so replace the checker's order check with one per partition.
+    // Aggregates are expected to move to other partitions, so replace the checker's order check
+    // with one per partition.
     let report = judge_topics(&history, records, &fixture.topics);
     Report { reordered: Vec::new(), ..report }.assert_newest_last();
     assert_order_in_partitions(&history, records);
 }
 
-/// After a failover, the slot's position may be older than the content of `pgoutbox.parked`, because the standby synchronizes the
-/// slot only periodically. That must not lose or reorder events. Failover slots require PostgreSQL 17 or later.
+/// After a failover, the slot's position may be older than the content of `pgoutbox.parked`,
+/// because the standby synchronizes the slot only periodically. That must not lose or reorder
+/// events. Failover slots require PostgreSQL 17 or later.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_survive_a_postgres_failover() {
     let mut primary = PrivatePostgres::start(Server::Newest, /* settings */ &[]).await;
@@ -185,7 +194,8 @@ async fn parked_events_survive_a_postgres_failover() {
     })
     .await;
 
-    // Stop the writers and let the standby catch up, so that the failover itself loses no committed row.
+    // Stop the writers and let the standby catch up, so that the failover itself loses no committed
+    // row.
     let history = load.stop().await;
     let end = fixture.database.wal_end().await;
     wait_until("the standby to catch up", async || {
@@ -238,7 +248,8 @@ impl Fixture {
         workload.start(&self.database).await
     }
 
-    /// Makes the topics reject all payments and about a tenth of the orders, which exceed 650 bytes.
+    /// Makes the topics reject all payments and about a tenth of the orders, which exceed 650
+    /// bytes.
     async fn start_rejecting(&self) {
         self.topics.configure("payment", &REJECT_ALL_EVENTS).await;
         self.topics.configure("order", &[("max.message.bytes", "650")]).await;
@@ -251,7 +262,8 @@ impl Fixture {
         }
     }
 
-    /// Crashes several relays at `crash_point` while the topics reject events, and then checks the deliveries.
+    /// Crashes several relays at `crash_point` while the topics reject events, and then checks the
+    /// deliveries.
     async fn assert_survives_crashes_while_parking(&self, crash_point: &str) {
         let load = self.start_workload().await;
         self.start_rejecting().await;
@@ -262,7 +274,8 @@ impl Fixture {
         self.finish_and_check(load).await;
     }
 
-    /// Repeatedly parks events and crashes the relay that drains them at `crash_point`, and then checks the deliveries.
+    /// Repeatedly parks events and crashes the relay that drains them at `crash_point`, and then
+    /// checks the deliveries.
     async fn assert_survives_crashes_while_draining(&self, crash_point: &str) {
         let load = self.start_workload().await;
         for _ in 0..small_unless_soak(3, 10) {
@@ -276,7 +289,8 @@ impl Fixture {
         self.finish_and_check(load).await;
     }
 
-    /// Runs a relay until it reaches `crash_point`. It must die from a signal, and so have no exit code.
+    /// Runs a relay until it reaches `crash_point`. It must die from a signal, and so have no exit
+    /// code.
     async fn run_until_crash(&self, crash_point: &str) {
         let environment = [("PGOUTBOX_SABOTAGE", crash_point)];
         let status =
@@ -284,7 +298,8 @@ impl Fixture {
         assert_eq!(status.code(), None, "it ended by itself: {status}");
     }
 
-    /// Stops `load`, lets a final relay deliver all remaining events, and asserts that the checker finds no violation.
+    /// Stops `load`, lets a final relay deliver all remaining events, and asserts that the checker
+    /// finds no violation.
     async fn finish_and_check(&self, load: RunningWorkload) {
         self.stop_rejecting().await;
         let mut relay = Relay::streaming(&self.settings).await;

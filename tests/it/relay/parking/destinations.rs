@@ -1,13 +1,17 @@
-//! Tests that a failing topic or queue does not block a healthy one. Its events are parked, and arrive in order after it
-//! recovers, while new events keep being written. Other parking tests share the two wait helpers near the end.
+//! Tests that a failing topic or queue does not block a healthy one. Its events are parked, and
+//! arrive in order after it recovers, while new events keep being written. Other parking tests
+//! share the two wait helpers near the end.
 //!
-//! A workload's *history* lists its committed events. The `judge_` functions compare it with what has arrived.
-//! `assert_newest_last` fails if a guarantee is violated, or if a key's last record is not its newest event.
+//! A workload's *history* lists its committed events. The `judge_` functions compare it with what
+//! has arrived. `assert_newest_last` fails if a guarantee is violated, or if a key's last record is
+//! not its newest event.
 //!
-//! While the window is full and no destination accepts events, the relay's *lookahead* reads further in the WAL, and logs `reading
-//! ahead`. When it finds an event for another destination, it sends that event as a *probe*. If the probe succeeds, the relay parks
-//! the waiting events. `database.insert` takes an aggregate type, a key and the event's number. `parked_numbers` lists the stored
-//! events that have a given state. `read_count(n)` waits until `n` messages have arrived in total.
+//! While the window is full and no destination accepts events, the relay's *lookahead* reads
+//! further in the WAL, and logs `reading ahead`. When it finds an event for another destination, it
+//! sends that event as a *probe*. If the probe succeeds, the relay parks the waiting events.
+//! `database.insert` takes an aggregate type, a key and the event's number. `parked_numbers` lists
+//! the stored events that have a given state. `read_count(n)` waits until `n` messages have arrived
+//! in total.
 
 use serde_json::{Value, json};
 
@@ -63,8 +67,9 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // By default, a workload slows down after a while. Keep its rate constant, because the assertion below compares the number of
-    // rejections, which grows with time as the relay retries, with the number of written events.
+    // By default, a workload slows down after a while. Keep its rate constant, because the
+    // assertion below compares the number of rejections, which grows with time as the relay
+    // retries, with the number of written events.
     let load = Workload { slows_down: false, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(100);
@@ -90,7 +95,8 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// The topic rejects only its oversized events. The relay must park just their keys, and not treat the whole topic as failing.
+/// The topic rejects only its oversized events. The relay must park just their keys, and not treat
+/// the whole topic as failing.
 async fn scattered_oversized_events_block_no_other_key(server: Server) {
     let database = Database::create(server, "scattered").await;
     database.create_outbox().await;
@@ -122,7 +128,8 @@ async fn a_full_queue_blocks_no_other_queue(version: RabbitVersion) {
     let fill = |rabbit: &Rabbit| {
         rabbit.set_policy("full", FAILING, json!({"max-length": 0, "overflow": "reject-publish"}));
     };
-    // Use a classic queue, because a quorum queue keeps rejecting an open channel's messages after the policy is removed.
+    // Use a classic queue, because a quorum queue keeps rejecting an open channel's messages after
+    // the policy is removed.
     RabbitFixture::new(version, "full", QueueKind::Classic)
         .await
         .assert_failure_is_isolated(fill, |rabbit| rabbit.delete_policy("full"))
@@ -156,7 +163,8 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     let settings = settings.with("source.postgres.window", json!({"events": 10}));
     let mut relay = Relay::streaming(&settings).await;
 
-    // The failing queue's 30 events overflow the window. Parking them would not unblock anything yet.
+    // The failing queue's 30 events overflow the window. Parking them would not unblock anything
+    // yet.
     rabbit.lose_majority(FAILING);
     for n in 0..30 {
         database.insert(FAILING, "a", n).await;
@@ -176,7 +184,8 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     wait_until_nothing_is_parked(&mut relay).await;
 }
 
-/// Both queues are full, so the lookahead's probe of the second queue fails at first. It must probe again later.
+/// Both queues are full, so the lookahead's probe of the second queue fails at first. It must probe
+/// again later.
 async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     let RabbitFixture { settings, database, rabbit } =
         RabbitFixture::new(version, "probe", QueueKind::Classic).await;
@@ -198,7 +207,8 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     }
     relay.wait_for_log(&["reading ahead"]).await;
     database.insert(HEALTHY, "b", 30).await;
-    // Keep the queue full until the relay has given up on this probe, so that only a new probe can succeed.
+    // Keep the queue full until the relay has given up on this probe, so that only a new probe can
+    // succeed.
     relay.wait_for_log(&["a probe was rejected", HEALTHY]).await;
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
 
@@ -219,7 +229,8 @@ impl RabbitFixture {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
         let rabbit = Rabbit::create(version, name_hint);
-        // This creates one queue of this kind per aggregate type, and binds it to `EXCHANGE` with the type as the routing key.
+        // This creates one queue of this kind per aggregate type, and binds it to `EXCHANGE` with
+        // the type as the routing key.
         rabbit.create_layout(kind);
         let settings =
             Settings::rabbit(&database, &rabbit).with("sinks.tasks.rabbitmq.confirm_timeout", "2s");
@@ -227,8 +238,8 @@ impl RabbitFixture {
         Self { settings, database, rabbit }
     }
 
-    /// Breaks the [`FAILING`] queue under load, and asserts that its events are parked while [`HEALTHY`] keeps receiving.
-    /// After the repair, all events must arrive in order.
+    /// Breaks the [`FAILING`] queue under load, and asserts that its events are parked while
+    /// [`HEALTHY`] keeps receiving. After the repair, all events must arrive in order.
     async fn assert_failure_is_isolated(
         &self,
         break_queue: impl Fn(&Rabbit),
@@ -261,7 +272,8 @@ impl RabbitFixture {
     }
 }
 
-/// Waits until at least `events` events are parked, and the relay has confirmed all WAL written up to then.
+/// Waits until at least `events` events are parked, and the relay has confirmed all WAL written up
+/// to then.
 pub(super) async fn wait_parked_at_least(relay: &mut Relay, database: &Database, events: u64) {
     let is_parked =
         |status: &Value| status["parked"]["events"].as_u64().is_some_and(|count| count >= events);

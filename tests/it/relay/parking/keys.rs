@@ -1,9 +1,11 @@
-//! Tests that a rejected event holds back only its own ordering key, while other keys continue even in the same partition.
-//! The tests identify each event by the number in its payload.
-//! The fixture's `write_…` methods take an aggregate type, which also names the topic, a key, and the event numbers.
+//! Tests that a rejected event holds back only its own ordering key, while other keys continue even
+//! in the same partition. The tests identify each event by the number in its payload.
+//! The fixture's `write_…` methods take an aggregate type, which also names the topic, a key, and
+//! the event numbers.
 //!
-//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`. `with_short_waits` makes the relay park and
-//! retry within seconds. `parked_numbers("parked")` returns the numbers of the events that are parked now.
+//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`.
+//! `with_short_waits` makes the relay park and retry within seconds. `parked_numbers("parked")`
+//! returns the numbers of the events that are parked now.
 
 use serde_json::json;
 
@@ -55,9 +57,10 @@ async fn a_rejected_event_holds_back_only_its_key(server: Server) {
     relay.wait_status("no obstacle", has_no_obstacles).await;
 }
 
-/// With `refused: halt`, the rejected event stays in memory instead of being parked. The relay read it into one buffer with other
-/// events, whose window space must be released although that event remains. The later events exceed the window several times, in
-/// number and in bytes, so they arrive only if that space is released.
+/// With `refused: halt`, the rejected event stays in memory instead of being parked. The relay read
+/// it into one buffer with other events, whose window space must be released although that event
+/// remains. The later events exceed the window several times, in number and in bytes, so they
+/// arrive only if that space is released.
 async fn a_held_event_occupies_only_its_own_window_space(server: Server) {
     let mut fixture = Fixture::new(server, "window").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
@@ -80,7 +83,8 @@ async fn a_held_event_occupies_only_its_own_window_space(server: Server) {
     assert!(fixture.database.parked_numbers("parked").await.is_empty());
 }
 
-/// Events that are written while the key's parked events are being delivered must not overtake them.
+/// Events that are written while the key's parked events are being delivered must not overtake
+/// them.
 async fn a_parked_key_stays_in_order_while_new_events_arrive(server: Server) {
     // The second number applies in the long soak run.
     let last_parked: u32 = small_unless_soak(3000, 150_000);
@@ -93,7 +97,8 @@ async fn a_parked_key_stays_in_order_while_new_events_arrive(server: Server) {
         .with("source.postgres.window", json!({"events": 500, "bytes": "1MiB"}));
     let relay = Relay::streaming(&settings).await;
 
-    // The topic rejects event 0, and the others, written in transactions of 100, are parked behind it.
+    // The topic rejects event 0, and the others, written in transactions of 100, are parked behind
+    // it.
     fixture.write_large_event("order", "a", 0).await;
     for first in (1..last_parked).step_by(100) {
         fixture.write_events("order", "a", first..=first + 99).await;

@@ -1,10 +1,11 @@
-//! Tests a relay that cannot park further events. They wait in memory and then in the WAL, and the status names the cause.
+//! Tests a relay that cannot park further events. They wait in memory and then in the WAL, and the
+//! status names the cause.
 //!
-//! The fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an aggregate type,
-//! a key and the events' numbers, and commits them in one transaction.
+//! The fixture has a topic for each of the aggregate types `order` and `refund`. `write_events`
+//! takes an aggregate type, a key and the events' numbers, and commits them in one transaction.
 //!
-//! `parked_numbers("parked")` returns the numbers of the events that are parked now, and `wait_parked` waits until those are the
-//! given ones.
+//! `parked_numbers("parked")` returns the numbers of the events that are parked now, and
+//! `wait_parked` waits until those are the given ones.
 
 use serde_json::{Value, json};
 
@@ -51,7 +52,8 @@ async fn at_the_limit_events_wait_in_the_wal_and_the_oldest_is_named(server: Ser
     relay.wait_state("streaming").await;
 }
 
-/// A trigger simulates a full disk (SQLSTATE 53100). The relay must not confirm events that it failed to park.
+/// A trigger simulates a full disk (SQLSTATE 53100). The relay must not confirm events that it
+/// failed to park.
 async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server) {
     let mut fixture = Fixture::new(server, "disk").await;
     fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
@@ -74,7 +76,8 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
 
     fixture.write_events("order", "a", 1..=5).await;
     fixture.assert_delivered("order", 1..=5);
-    // The refunds are neither delivered nor parked, so their transaction, the first one, must be unconfirmed.
+    // The refunds are neither delivered nor parked, so their transaction, the first one, must be
+    // unconfirmed.
     let end = fixture.database.commit_end_lsns().await[0];
     let confirmed = fixture.database.confirmed().await;
     assert!(confirmed.is_none_or(|lsn| lsn < end), "confirmed what is nowhere");
@@ -88,8 +91,8 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
     .await;
 }
 
-/// Returns settings with a window of 40 events. The relay parks held events without its usual delay once they fill half of the window,
-/// so the tests need not wait.
+/// Returns settings with a window of 40 events. The relay parks held events without its usual delay
+/// once they fill half of the window, so the tests need not wait.
 fn settings_with_small_window(fixture: &Fixture) -> Settings {
     fixture.settings.clone().with("source.postgres.window", json!({"events": 40}))
 }

@@ -1,5 +1,5 @@
-//! Tests that a key's new events wait until its delivered parked events have been deleted from `pgoutbox.parked`.
-//! Otherwise a crash would redeliver an old event after a newer one.
+//! Tests that a key's new events wait until its delivered parked events have been deleted from
+//! `pgoutbox.parked`. Otherwise a crash would redeliver an old event after a newer one.
 
 use serde_json::json;
 
@@ -7,23 +7,27 @@ use crate::support::{Database, Relay, Server, Settings};
 
 on_postgres!(a_crash_before_a_removal_leaves_the_newest_event_last);
 
-/// The sabotage `return_early` sends new events without waiting for the deletion, which proves that the test can fail.
+/// The sabotage `return_early` sends new events without waiting for the deletion, which proves that
+/// the test can fail.
 async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
     let (correct, broken) = tokio::join!(
         deliveries_around_crash(server, /* fault */ None),
         deliveries_around_crash(server, Some("return_early"))
     );
-    // Both relays repeat event 1 after the crash, but only the correct one ends with the newest event.
+    // Both relays repeat event 1 after the crash, but only the correct one ends with the newest
+    // event.
     assert_eq!(correct, ["1", "1", "2"]);
     assert_eq!(broken, ["1", "2", "1"], "the test cannot see the fault");
 }
 
-/// Parks event 1, delivers it while its parked row cannot be deleted, writes event 2, and kills and restarts the relay.
-/// Returns the numbers of the delivered events in order. `fault` is the sabotage of the relay that is killed, if any.
+/// Parks event 1, delivers it while its parked row cannot be deleted, writes event 2, and kills and
+/// restarts the relay. Returns the numbers of the delivered events in order. `fault` is the
+/// sabotage of the relay that is killed, if any.
 async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) -> Vec<String> {
     let database = Database::create(server, "removal").await;
     database.create_outbox().await;
-    // The relay prints its events through the sink `out`. Short waits make it park and retry within seconds.
+    // The relay prints its events through the sink `out`. Short waits make it park and retry within
+    // seconds.
     let settings = Settings::stdout(&database).with_short_waits();
     Relay::init(&settings, &database.admin_url());
     // This commits an event whose type is its number, and returns the end of the WAL.
@@ -41,7 +45,8 @@ async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) ->
     database.wait_confirmed(insert(1).await).await;
     relay.terminate().await;
 
-    // The next relay has a route for event 1 and delivers it, but this trigger keeps it from deleting the parked row.
+    // The next relay has a route for event 1 and delivers it, but this trigger keeps it from
+    // deleting the parked row.
     database.sql().run(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no'; END $$;
          CREATE TRIGGER refuse BEFORE DELETE ON pgoutbox.parked FOR EACH ROW EXECUTE FUNCTION refuse()").await;

@@ -1,5 +1,6 @@
-//! Tests that parked events keep their order and payload when the configuration or their outbox table changes.
-//! An event that exceeds `max_event_size` is parked without its payload, which is later read from its outbox row.
+//! Tests that parked events keep their order and payload when the configuration or their outbox
+//! table changes. An event that exceeds `max_event_size` is parked without its payload, which is
+//! later read from its outbox row.
 
 use serde_json::{Value, json};
 
@@ -17,11 +18,13 @@ on_postgres!(
 
 const MAX_EVENT_SIZE_SETTING: &str = "source.postgres.max_event_size";
 const TABLES_SETTING: &str = "source.postgres.tables";
-/// A payload size above the fixture's initial `max_event_size` of 4 KiB, and below the raised one of 1 MiB.
+/// A payload size above the fixture's initial `max_event_size` of 4 KiB, and below the raised one
+/// of 1 MiB.
 const OVERSIZED_BYTES: usize = 200_000;
 const NO_PADDING: usize = 0;
 
-/// An outbox and the settings of its relay. The sinks `old` and `new` both write to standard output.
+/// An outbox and the settings of its relay. The sinks `old` and `new` both write to standard
+/// output.
 struct Outbox {
     database: Database,
     settings: Settings,
@@ -61,8 +64,9 @@ impl Outbox {
         self.database.sql().run(&insert).await;
     }
 
-    /// Runs a relay, and asserts that exactly the events 1 to `last` are parked afterwards. It first writes a marker, event 0 of
-    /// another key, whose delivery shows that the relay has read all earlier events.
+    /// Runs a relay, and asserts that exactly the events 1 to `last` are parked afterwards. It
+    /// first writes a marker, event 0 of another key, whose delivery shows that the relay has
+    /// read all earlier events.
     async fn run_and_assert_parked_through(&self, last: u32) {
         self.write("other", 0, NO_PADDING).await;
         let mut relay = Relay::streaming(&self.settings).await;
@@ -76,7 +80,8 @@ impl Outbox {
         assert_eq!(self.database.parked_numbers("parked").await, Vec::from_iter(1..=last));
     }
 
-    /// Raises the size limit, asserts that a new relay delivers events 1 to `last` in order, and returns their payloads.
+    /// Raises the size limit, asserts that a new relay delivers events 1 to `last` in order, and
+    /// returns their payloads.
     async fn raise_limit_and_deliver_through(&mut self, last: usize) -> Vec<Value> {
         self.set(MAX_EVENT_SIZE_SETTING, "1MiB");
         let printed = Relay::streaming(&self.settings).await.wait_printed(last).await;
@@ -161,7 +166,8 @@ async fn a_missing_outbox_row_is_reported(server: Server) {
     assert!(relay.printed().is_empty());
 }
 
-/// Two tables have an unrouted event with the same ID. The store has room for one, so the other is only held in memory.
+/// Two tables have an unrouted event with the same ID. The store has room for one, so the other is
+/// only held in memory.
 async fn an_id_that_exists_in_several_tables_requires_the_table_option(server: Server) {
     let mut outbox = Outbox::new(server).await;
     outbox.database.sql().run("CREATE TABLE second (LIKE outbox)").await;

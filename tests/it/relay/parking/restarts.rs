@@ -1,10 +1,13 @@
-//! Tests that parked events survive restarts, takeovers and reloads, and are delivered before newer events of their key.
+//! Tests that parked events survive restarts, takeovers and reloads, and are delivered before newer
+//! events of their key.
 //!
-//! By default, the fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an
-//! aggregate type, a key and the events' numbers, and commits them in one transaction.
+//! By default, the fixture has a topic for each of the aggregate types `order` and `refund`.
+//! `write_events` takes an aggregate type, a key and the events' numbers, and commits them in one
+//! transaction.
 //!
-//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`. `with_short_waits` makes the relay park and
-//! retry within seconds. `parked_numbers("parked")` returns the numbers of the events that are parked now.
+//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`.
+//! `with_short_waits` makes the relay park and retry within seconds. `parked_numbers("parked")`
+//! returns the numbers of the events that are parked now.
 
 use serde_json::{Value, json};
 
@@ -38,8 +41,8 @@ async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server:
     relay.wait_state("streaming").await;
 }
 
-/// The first relay is suspended with three held events, which a second relay takes over and delivers. When the first one
-/// resumes, it must not park those stale events.
+/// The first relay is suspended with three held events, which a second relay takes over and
+/// delivers. When the first one resumes, it must not park those stale events.
 async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
     let mut fixture = Fixture::new(server, "epoch").await;
     fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
@@ -67,7 +70,8 @@ async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
     assert_eq!(successor.state().await.as_deref(), Some("streaming"));
 }
 
-/// A running relay tolerates a missing topic, so a start or a reload must tolerate it too and deliver to the other topics.
+/// A running relay tolerates a missing topic, so a start or a reload must tolerate it too and
+/// deliver to the other topics.
 async fn a_missing_topic_prevents_neither_a_start_nor_a_reload(server: Server) {
     // A private broker does not create topics automatically, so `refund` stays missing.
     let kafka = PrivateKafka::from_pool().await;

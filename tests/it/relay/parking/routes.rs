@@ -1,14 +1,18 @@
-//! Tests the route settings `refused` and `dead_letter`, which decide whether a poison event halts the relay, is dropped
-//! or becomes a dead letter. Also tests events that match no route. Each event is identified by the number in its payload.
+//! Tests the route settings `refused` and `dead_letter`, which decide whether a poison event halts
+//! the relay, is dropped or becomes a dead letter. Also tests events that match no route. Each
+//! event is identified by the number in its payload.
 //!
-//! The fixture has an outbox and the topics `order` and `refund`. Its `write_…` methods take the aggregate type, the key and the
-//! event numbers. `parked_numbers(state)` lists the events in `pgoutbox.parked` with that state, such as `parked` or `dead`.
+//! The fixture has an outbox and the topics `order` and `refund`. Its `write_…` methods take the
+//! aggregate type, the key and the event numbers. `parked_numbers(state)` lists the events in
+//! `pgoutbox.parked` with that state, such as `parked` or `dead`.
 //!
-//! A topic with `REJECT_LARGE_EVENTS` has a limit of 2,000 bytes, which makes the events of `write_large_event` poison events. All
-//! events have the type `happened`. `with_short_waits` makes the relay park and retry within seconds.
+//! A topic with `REJECT_LARGE_EVENTS` has a limit of 2,000 bytes, which makes the events of
+//! `write_large_event` poison events. All events have the type `happened`. `with_short_waits` makes
+//! the relay park and retry within seconds.
 //!
-//! `assert_delivered` waits until a topic has exactly the given events, in order. `run_parked_ok` runs a `pgoutbox parked` command that
-//! must succeed. The string with which a fixture is created only becomes part of the names of its database and topics.
+//! `assert_delivered` waits until a topic has exactly the given events, in order. `run_parked_ok`
+//! runs a `pgoutbox parked` command that must succeed. The string with which a fixture is created
+//! only becomes part of the names of its database and topics.
 
 use serde_json::{Value, json};
 
@@ -44,7 +48,8 @@ async fn a_halting_route_confirms_nothing_until_the_event_is_skipped(server: Ser
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains(&id), "{status}");
 
-    // The transaction of event 1 must stay unconfirmed while the relay sends two more status updates to PostgreSQL.
+    // The transaction of event 1 must stay unconfirmed while the relay sends two more status
+    // updates to PostgreSQL.
     let end = fixture.database.commit_end_lsns().await[0];
     let assert_unconfirmed = async || {
         let confirmed = fixture.database.confirmed().await;
@@ -77,8 +82,9 @@ async fn a_dropping_route_continues_past_a_poison_event(server: Server) {
     assert!(list_parked(&settings, &[]).is_empty());
 }
 
-/// If a topic rejects every event, the fault lies with the topic, and the events are not poison events. They must be parked, even on
-/// a route that drops poison events or sends them to a dead-letter topic.
+/// If a topic rejects every event, the fault lies with the topic, and the events are not poison
+/// events. They must be parked, even on a route that drops poison events or sends them to a
+/// dead-letter topic.
 async fn a_misconfigured_topic_causes_no_drops_or_dead_letters(server: Server) {
     let mut fixture = Fixture::new(server, "mistake").await;
     let topic = |topic_suffix| json!(fixture.topics.name(topic_suffix));
@@ -108,7 +114,8 @@ async fn a_misconfigured_topic_causes_no_drops_or_dead_letters(server: Server) {
     assert!(fixture.delivered_numbers("dead").is_empty());
 }
 
-/// The events are parked while their topics reject everything. Events 1 and 3 then turn out to be too large.
+/// The events are parked while their topics reject everything. Events 1 and 3 then turn out to be
+/// too large.
 async fn the_policy_of_a_route_also_applies_to_parked_poison_events(server: Server) {
     let mut fixture = Fixture::with_short_waits(server, "late").await;
     let topic = |topic_suffix| json!(fixture.topics.name(topic_suffix));
@@ -140,8 +147,8 @@ async fn the_policy_of_a_route_also_applies_to_parked_poison_events(server: Serv
     fixture.database.wait_parked([]).await;
 }
 
-/// The parked event 1 turns out to be too large, and stays in `pgoutbox.parked` as a dead letter. The key's next event must then be
-/// delivered, even though no other activity wakes the relay.
+/// The parked event 1 turns out to be too large, and stays in `pgoutbox.parked` as a dead letter.
+/// The key's next event must then be delivered, even though no other activity wakes the relay.
 async fn a_parked_poison_event_becomes_a_stored_dead_letter_without_a_dead_letter_topic(
     server: Server,
 ) {
@@ -208,7 +215,8 @@ async fn dead_letters_are_stored_if_they_have_no_topic(server: Server) {
     .await;
 }
 
-/// The relay parks the row rather than a routed message, so a route that is added later applies to it.
+/// The relay parks the row rather than a routed message, so a route that is added later applies to
+/// it.
 async fn an_event_without_a_route_waits_for_one(server: Server) {
     let mut fixture = Fixture::with_short_waits(server, "route").await;
     let route = |topic_suffix| json!({"match": {"aggregate_type": topic_suffix}, "topic": fixture.topics.name(topic_suffix)});
@@ -230,6 +238,7 @@ async fn an_event_without_a_route_waits_for_one(server: Server) {
     relay.reload(&with_both_routes);
     fixture.write_events("refund", "a", 4..=4).await;
     fixture.assert_delivered("refund", [1, 2, 4]);
-    // Event 3 was the first record overall, so it did not wait for the earlier events without a route.
+    // Event 3 was the first record overall, so it did not wait for the earlier events without a
+    // route.
     assert_eq!(event_number(fixture.reader.records()[0].text()), 3);
 }

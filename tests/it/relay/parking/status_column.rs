@@ -1,7 +1,8 @@
-//! Tests that in WAL mode, the relay sets a row's status column when its event is delivered, not when it is parked.
+//! Tests that in WAL mode, the relay sets a row's status column when its event is delivered, not
+//! when it is parked.
 //!
-//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`. `with_short_waits` makes the relay park and
-//! retry within seconds.
+//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`.
+//! `with_short_waits` makes the relay park and retry within seconds.
 
 use serde_json::json;
 
@@ -11,8 +12,8 @@ use crate::support::{Relay, Server, wait_while_progressing};
 on_postgres!(a_parked_row_is_marked_only_after_its_delivery);
 
 async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
-    // The fixture has an outbox and the topic `order`. Its `write_…` methods take the aggregate type, the key and the event
-    // numbers.
+    // The fixture has an outbox and the topic `order`. Its `write_…` methods take the aggregate
+    // type, the key and the event numbers.
     let mut fixture = Fixture::with_short_waits(server, "marks").await;
     fixture.database.sql().run("ALTER TABLE outbox ADD COLUMN processed_at timestamptz").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
@@ -33,12 +34,14 @@ async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
     fixture.assert_delivered("order", [3, 4, 5, 1, 2]);
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
-    // After one more event, no row may remain unmarked, including those of the formerly parked events.
+    // After one more event, no row may remain unmarked, including those of the formerly parked
+    // events.
     fixture.write_events("order", "b", 6..=6).await;
     wait_unmarked(&fixture, "").await;
 }
 
-/// Waits until the unmarked rows are exactly those of the events in `numbers`, a comma-separated list.
+/// Waits until the unmarked rows are exactly those of the events in `numbers`, a comma-separated
+/// list.
 async fn wait_unmarked(fixture: &Fixture, numbers: &str) {
     let query = "SELECT coalesce(string_agg(payload->>'n', ',' ORDER BY payload->>'n'), '')
                  FROM outbox WHERE processed_at IS NULL";

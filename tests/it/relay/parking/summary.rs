@@ -1,11 +1,12 @@
-//! Tests how `parked list`, `status` and the web UI summarize parked events. They must show the total and the causes, and
-//! suggest only commands that are safe to paste into a shell.
+//! Tests how `parked list`, `status` and the web UI summarize parked events. They must show the
+//! total and the causes, and suggest only commands that are safe to paste into a shell.
 //!
-//! The fixture has an outbox and the topic `order`. Its `write_…` methods take an aggregate type, which selects the topic,
-//! a key, and the numbers that identify the events. The output shows an ordering key as `TYPE/KEY`, such as `order/a`.
+//! The fixture has an outbox and the topic `order`. Its `write_…` methods take an aggregate type,
+//! which selects the topic, a key, and the numbers that identify the events. The output shows an
+//! ordering key as `TYPE/KEY`, such as `order/a`.
 //!
-//! `browser.wait_for` waits until the element with the given CSS selector contains all the given texts. `browser.call` sends a
-//! command of the Chrome DevTools Protocol.
+//! `browser.wait_for` waits until the element with the given CSS selector contains all the given
+//! texts. `browser.call` sends a command of the Chrome DevTools Protocol.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -26,16 +27,17 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let _relay = Relay::streaming(settings).await;
 
-    // Event 1 has an illegal topic name that looks like a shell command substitution. Event 2 is too large, and 25 more
-    // events of its key wait behind it.
+    // Event 1 has an illegal topic name that looks like a shell command substitution. Event 2 is
+    // too large, and 25 more events of its key wait behind it.
     fixture.write_events("gift `touch ran` card", "g", 1..=1).await;
     fixture.write_large_event("order", "a", 2).await;
     fixture.write_events("order", "a", 3..=27).await;
     wait_listed(settings, 27).await;
     let large_event_id = fixture.database.event_id(2).await;
 
-    // On a terminal, `parked list` prints one row per key instead of one per event. The row has the key, the cause, the
-    // number of events (26 for `order/a`), and the ID of the rejected event.
+    // On a terminal, `parked list` prints one row per key instead of one per event. The row has the
+    // key, the cause, the number of events (26 for `order/a`), and the ID of the rejected
+    // event.
     let table = run_on_terminal(settings, "pgoutbox parked list -c orders.yaml");
     assert!(table.starts_with("27 parked events, 2 ordering keys\n"), "{table}");
     assert!(table.lines().count() < 20, "{table}");
@@ -64,8 +66,9 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
         assert_eq!(event_lines, 27, "{options}");
     }
 
-    // The web UI shows the same totals, and does not offer the text from event 1 as a command. Its headline, `#sentence`, is about the
-    // 26 events of `order/a`, so event 1 is the one with another cause.
+    // The web UI shows the same totals, and does not offer the text from event 1 as a command. Its
+    // headline, `#sentence`, is about the 26 events of `order/a`, so event 1 is the one with
+    // another cause.
     let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
@@ -89,7 +92,8 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
 async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
     let fixture = Fixture::new(Server::Newest, "blame").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
-    // Only one event may be parked, so the second stays in memory and holds back the confirmed position.
+    // Only one event may be parked, so the second stays in memory and holds back the confirmed
+    // position.
     let settings = fixture.settings.clone().with("parking", json!({"max_events": 1}));
     let mut relay = Relay::streaming(&settings).await;
     fixture.write_large_event("order", "a", 1).await;
@@ -101,7 +105,8 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
     relay
         .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
         .await;
-    // The line must say that the small event is only waiting, and name the large event as the cause.
+    // The line must say that the small event is only waiting, and name the large event as the
+    // cause.
     let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(
         &status,
@@ -117,7 +122,8 @@ async fn an_id_with_backticks_stays_one_argument() {
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id TYPE text").await;
     let _relay = Relay::streaming(&settings).await;
-    // Both events have an illegal topic name. The second ID is what the first would become if its backticks were lost.
+    // Both events have an illegal topic name. The second ID is what the first would become if its
+    // backticks were lost.
     let insert = r#"INSERT INTO outbox VALUES
         ('a`echo b`', 'no topic', '1', 't', '{"n": 1}'), ('aecho b', 'no topic', '2', 't', '{"n": 2}')"#;
     sql.run(insert).await;
@@ -129,14 +135,16 @@ async fn an_id_with_backticks_stays_one_argument() {
         assert!(command.as_str().unwrap().starts_with("pgoutbox parked "), "{command}");
     }
 
-    // If a fix has a literal or unbalanced backtick, the web UI renders all of it as plain text without a copy button.
+    // If a fix has a literal or unbalanced backtick, the web UI renders all of it as plain text
+    // without a copy button.
     for fix in ["`SELECT 'a``echo b``'`", "rename a`echo b"] {
         let render_fix_js =
             format!("import('./dom.js').then((dom) => dom.fix({fix:?}).map((it) => it.outerHTML))");
         assert_eq!(browser.evaluate(&render_fix_js).await, json!([format!("<span>{fix}</span>")]));
     }
 
-    // The suggested command, with its placeholder for the reason filled in, skips only the intended event.
+    // The suggested command, with its placeholder for the reason filled in, skips only the intended
+    // event.
     let shown = run_on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
     let skip = shown.lines().find(|line| line.starts_with("  pgoutbox parked skip")).unwrap();
     run_on_terminal(&settings, &skip.replace("WHY", "a test"));
@@ -154,8 +162,8 @@ async fn open_web_ui(settings: &Settings) -> Browser {
     browser
 }
 
-/// Clicks the first copy button without the Clipboard API, which browsers withhold from remote pages on plain HTTP.
-/// Returns the copied text, which it reads by pasting into the filter field.
+/// Clicks the first copy button without the Clipboard API, which browsers withhold from remote
+/// pages on plain HTTP. Returns the copied text, which it reads by pasting into the filter field.
 async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
     let click =
         "delete Navigator.prototype.clipboard; document.querySelector('.command button').click()";
@@ -165,8 +173,8 @@ async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
     browser.evaluate("document.querySelector('#filter').value").await
 }
 
-/// Runs a shell command line on a pseudo-terminal, using `script(1)`, and returns its output. The working directory has the
-/// configuration as `orders.yaml`.
+/// Runs a shell command line on a pseudo-terminal, using `script(1)`, and returns its output. The
+/// working directory has the configuration as `orders.yaml`.
 fn run_on_terminal(settings: &Settings, line: &str) -> String {
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("orders.yaml"), settings.text()).unwrap();

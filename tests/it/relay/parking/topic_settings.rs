@@ -1,6 +1,8 @@
-//! Tests that when a topic setting makes Kafka reject an event, the relay names that setting and prints a fix that works.
+//! Tests that when a topic setting makes Kafka reject an event, the relay names that setting and
+//! prints a fix that works.
 //!
-//! The fixture has an outbox, and a topic for the aggregate type `order`. Events are identified by their numbers.
+//! The fixture has an outbox, and a topic for the aggregate type `order`. Events are identified by
+//! their numbers.
 
 use serde_json::json;
 
@@ -36,8 +38,9 @@ async fn a_null_key_on_a_compacted_topic_is_reported_with_cleanup_policy(server:
     assert_fix_works(fixture, /* kept_settings */ &[], "`cleanup.policy`").await;
 }
 
-/// Asserts that event 1 is parked with a reason that contains `cause`, and is delivered once its fix is applied.
-/// Configuring a topic replaces all of its settings, so `kept_settings` lists those that must stay.
+/// Asserts that event 1 is parked with a reason that contains `cause`, and is delivered once its
+/// fix is applied. Configuring a topic replaces all of its settings, so `kept_settings` lists those
+/// that must stay.
 async fn assert_fix_works(mut fixture: Fixture, kept_settings: &[(&str, &str)], cause: &str) {
     let event =
         wait_until("a parked event", async || list_parked(&fixture.settings, &[]).pop()).await;

@@ -1,10 +1,11 @@
 //! Tests the web UI's buttons for skipping and retrying parked events, in a real browser.
 //!
-//! The fixture has an outbox and the topic `order`. Its methods write events by aggregate type, key and event number.
+//! The fixture has an outbox and the topic `order`. Its methods write events by aggregate type, key
+//! and event number.
 //!
-//! With `REJECT_LARGE_EVENTS`, the topic rejects only the events of `write_large_event`. `browser.wait_for` waits until the element
-//! with the given CSS selector contains all the given texts. `#parked` lists the parked events with their buttons, and `#events` the
-//! recent events.
+//! With `REJECT_LARGE_EVENTS`, the topic rejects only the events of `write_large_event`.
+//! `browser.wait_for` waits until the element with the given CSS selector contains all the given
+//! texts. `#parked` lists the parked events with their buttons, and `#events` the recent events.
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Browser, Relay, Server};
@@ -17,14 +18,16 @@ async fn buttons_skip_and_retry_parked_events() {
     let mut browser = Browser::start().await;
     browser.open(&format!("http://127.0.0.1:{}/", fixture.settings.http_port())).await;
 
-    // The relay records recent events only while the web UI is open, so let it load before writing any.
+    // The relay records recent events only while the web UI is open, so let it load before writing
+    // any.
     browser.wait_for("#parked", &["Nothing is parked"]).await;
     fixture.write_large_event("order", "a", 1).await;
     fixture.write_events("order", "a", 2..=2).await;
     browser.wait_for("#parked li", &["2 events with 1 key"]).await;
     browser.wait_for("#events ol", &["rejected", "waiting"]).await;
 
-    // Skip the rejected event, and type a reason into the dialog `#question`. The activity log `#happened` records it.
+    // Skip the rejected event, and type a reason into the dialog `#question`. The activity log
+    // `#happened` records it.
     browser.click("#parked [data-key^=skip]").await;
     browser.wait_for("#question", &[&fixture.database.event_id(1).await, "will not be sent"]).await;
     browser.type_text("sent by hand").await;

@@ -1,4 +1,5 @@
-//! Tests what a pause does with the events that are already in flight, and how it reports those that may still arrive.
+//! Tests what a pause does with the events that are already in flight, and how it reports those
+//! that may still arrive.
 
 use serde_json::{Value, json};
 
@@ -101,8 +102,8 @@ async fn a_paused_kafka_sink_drains_between_sessions(server: Server) {
     assert_eq!(deduplicated_texts(reader.records()), [r#"{"n": 1}"#, r#"{"n": 2}"#, r#"{"n": 3}"#]);
 }
 
-/// Pauses `billing`, and returns the output with the warning. The command is repeated if necessary, because it omits the
-/// warning when a busy relay is slow to serve its status.
+/// Pauses `billing`, and returns the output with the warning. The command is repeated if necessary,
+/// because it omits the warning when a busy relay is slow to serve its status.
 async fn wait_pause_warning(fixture: &Fixture) -> String {
     wait_until("the warning", async || {
         let output = fixture.run("pgoutbox pause --sink billing");
@@ -111,7 +112,8 @@ async fn wait_pause_warning(fixture: &Fixture) -> String {
     .await
 }
 
-/// Ends the relay's session, and keeps it from starting another. Its monitor can still read the pauses.
+/// Ends the relay's session, and keeps it from starting another. Its monitor can still read the
+/// pauses.
 async fn prevent_sessions(database: &Database, relay: &mut Relay) {
     database.sql().run(&format!("ALTER ROLE {} NOREPLICATION", database.name())).await;
     let pid = database.walsender().await.unwrap().pid;

@@ -1,7 +1,9 @@
-//! Tests that the replication connection resumes at once after the relay has not read it for a long time.
+//! Tests that the replication connection resumes at once after the relay has not read it for a long
+//! time.
 //!
-//! The test does not time the resumption. It looks at the cause of a delay instead: a server whose segments were dropped waits for
-//! its retransmission timer, whereas one that faces a closed window continues as soon as the relay reads.
+//! The test does not time the resumption. It looks at the cause of a delay instead: a server whose
+//! segments were dropped waits for its retransmission timer, whereas one that faces a closed window
+//! continues as soon as the relay reads.
 
 use std::fs;
 use std::process::Command;
@@ -21,7 +23,8 @@ const BACKLOG_EVENTS: u32 = 200;
 enum TcpTimer {
     /// The peer has closed its window.
     WindowProbe,
-    /// The peer has dropped a segment so often that the next retransmission is more than a second away.
+    /// The peer has dropped a segment so often that the next retransmission is more than a second
+    /// away.
     SlowRetransmission,
 }
 
@@ -64,7 +67,8 @@ async fn a_full_window_makes_the_server_wait_without_retransmitting(server: Serv
 fn server_timer(server_port: u16, client_port: u16) -> Option<TcpTimer> {
     const TICKS_PER_SECOND: u64 = 100;
 
-    // The columns are the line's number, the two addresses, the state, the queues, and the timer as `kind:remaining ticks`.
+    // The columns are the line's number, the two addresses, the state, the queues, and the timer as
+    // `kind:remaining ticks`.
     let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
     let mut rows = sockets.lines().map(|line| Vec::from_iter(line.split_whitespace()));
     let has_port = |address: &str, port: u16| address.ends_with(&format!(":{port:04X}"));

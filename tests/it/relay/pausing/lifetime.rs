@@ -1,4 +1,5 @@
-//! Tests that a pause survives takeovers, restarts, reloads and resharding, and ends when it expires or the database loses it.
+//! Tests that a pause survives takeovers, restarts, reloads and resharding, and ends when it
+//! expires or the database loses it.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -87,7 +88,8 @@ async fn a_relay_starts_paused_and_ready_while_the_paused_broker_is_down(server:
 
 async fn a_start_does_not_wait_for_paused_brokers_that_never_answer(server: Server) {
     const SINKS_PER_KIND: u32 = 3;
-    /// How long the start would take if the sinks of even one kind waited for their timeout of 10 s.
+    /// How long the start would take if the sinks of even one kind waited for their timeout of 10
+    /// s.
     const CONNECT_TIMEOUTS: Duration = Duration::from_secs(10).saturating_mul(SINKS_PER_KIND);
 
     let mut fixture = Fixture::new(server).await;

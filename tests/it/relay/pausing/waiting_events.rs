@@ -102,7 +102,8 @@ async fn with_every_sink_paused_the_disk_alert_fires_and_the_wal_budget_parks(se
     relay.wait_status("the outage", |it| it["wal_budget"]["state"] == "waiting").await;
     assert!(database.parked_numbers("parked").await.is_empty());
 
-    // The forecast can take a minute. These writes must stay within the budget until then, or parking would free the WAL.
+    // The forecast can take a minute. These writes must stay within the budget until then, or
+    // parking would free the WAL.
     wait_until("the disk alert", async || {
         write_unrelated_wal(database, /* kibibytes */ 16).await;
         relay.status().await.filter(|it| is_firing(it, "PgoutboxDiskExhaustion"))

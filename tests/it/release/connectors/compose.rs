@@ -1,4 +1,5 @@
-//! Tests `docker-compose.yml` without containers, by running its commands, environment and configuration against local servers.
+//! Tests `docker-compose.yml` without containers, by running its commands, environment and
+//! configuration against local servers.
 
 use std::process::Command;
 
@@ -20,7 +21,8 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     // Take the server's settings from the `NAME=VALUE` arguments of its command.
     let options =
         array_strings(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
-    // Test servers normally have `wal_level = logical`. Start from PostgreSQL's default instead, so that the file must set it itself.
+    // Test servers normally have `wal_level = logical`. Start from PostgreSQL's default instead, so
+    // that the file must set it itself.
     let options: Vec<_> = [("wal_level", "replica")].into_iter().chain(options).collect();
     let postgres = PrivatePostgres::start(Server::Oldest, &options).await;
     let database = Database::create_on(&postgres.cluster(), "compose").await;
@@ -35,7 +37,8 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let program = queues_command.next().unwrap();
     run_to_end(Command::new(program).args(queues_command).env("no_proxy", "*"));
 
-    // The health check fails while no relay is running. `Relay::start_in_shell` can run any command line, and not only a relay.
+    // The health check fails while no relay is running. `Relay::start_in_shell` can run any command
+    // line, and not only a relay.
     let check =
         array_strings(&relay_service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
     let check = substitutions.command_line(relay_service, check);
@@ -70,9 +73,10 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     assert_payment_is_delivered(&database, &rabbit).await;
 }
 
-/// Asserts that `POST /check`, with which a button of the web UI runs the relay's checks, succeeds. It uses the token that the
-/// opening comment of `docker-compose.yml` tells users to enter. The `Host` header makes the relay treat the request as remote, like
-/// one through a published container port.
+/// Asserts that `POST /check`, with which a button of the web UI runs the relay's checks, succeeds.
+/// It uses the token that the opening comment of `docker-compose.yml` tells users to enter. The
+/// `Host` header makes the relay treat the request as remote, like one through a published
+/// container port.
 fn assert_check_button_works(port: u16) {
     let file = read_repo_file("docker-compose.yml");
     let after_opening_backtick = file.split("the token `").nth(1).unwrap();
@@ -82,11 +86,13 @@ fn assert_check_button_works(port: u16) {
     run_to_end(curl.args(["--oauth2-bearer", token, &format!("http://127.0.0.1:{port}/check")]));
 }
 
-/// Pairs of an address, credential or path inside the containers and its local equivalent. They are applied in order.
+/// Pairs of an address, credential or path inside the containers and its local equivalent. They are
+/// applied in order.
 struct Substitutions(Vec<(String, String)>);
 
 impl Substitutions {
-    /// Takes the credentials from the servers' definitions, so the test fails if a client uses different ones.
+    /// Takes the credentials from the servers' definitions, so the test fails if a client uses
+    /// different ones.
     fn new(services: &Value, database: &Database, rabbit: &Rabbit, http_port: u16) -> Self {
         let variable =
             |service: &str, name: &str| services[service]["environment"][name].as_str().unwrap();
@@ -94,14 +100,16 @@ impl Substitutions {
         let login = ["RABBITMQ_DEFAULT_USER", "RABBITMQ_DEFAULT_PASS"]
             .map(|name| variable("rabbitmq", name))
             .join(":");
-        // The relay's first volume mounts its configuration file, and has the form `HOST_PATH:CONTAINER_PATH`.
+        // The relay's first volume mounts its configuration file, and has the form
+        // `HOST_PATH:CONTAINER_PATH`.
         let volume: Vec<_> =
             services["pgoutbox"]["volumes"][0].as_str().unwrap().split(':').collect();
         let host_config_path = volume[0];
         let container_config_path = volume[1];
 
-        // The service must set every variable that the configuration references. Otherwise the relay would inherit it from
-        // the test's environment, and the omission would go unnoticed.
+        // The service must set every variable that the configuration references. Otherwise the
+        // relay would inherit it from the test's environment, and the omission would go
+        // unnoticed.
         for reference in read_repo_file(host_config_path).split("${env:").skip(1) {
             let name = reference.split([':', '}']).next().unwrap();
             assert!(services["pgoutbox"]["environment"][name].is_string(), "{name} is not set");
@@ -121,7 +129,8 @@ impl Substitutions {
             // `%2f` is the default virtual host, and 7432 is the relay's default HTTP port.
             ("%2f".into(), rabbit.name().into()),
             (":7432".into(), format!(":{http_port}")),
-            // Tests run in the repository's root, which is also the base of the volume's relative path.
+            // Tests run in the repository's root, which is also the base of the volume's relative
+            // path.
             (container_config_path.into(), host_config_path.into()),
         ])
     }

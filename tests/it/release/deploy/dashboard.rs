@@ -1,5 +1,5 @@
-//! Tests the Grafana dashboard in `deploy/grafana`: its layout, its variables, and that its queries are valid PromQL and
-//! use exactly the metrics that the relay exports.
+//! Tests the Grafana dashboard in `deploy/grafana`: its layout, its variables, and that its queries
+//! are valid PromQL and use exactly the metrics that the relay exports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -120,7 +120,8 @@ fn promtool_accepts_every_query() {
         .enumerate()
         .map(|(index, query)| {
             let expression = query.expression.replace("$__rate_interval", "5m");
-            // `$relay` and `$shard` appear within strings and can stay. No other Grafana variable may remain.
+            // `$relay` and `$shard` appear within strings and can stay. No other Grafana variable
+            // may remain.
             let rest = expression.replace("$relay", "").replace("$shard", "");
             assert!(!rest.contains('$'), "{expression}");
             json!({"record": format!("query_{index}"), "expr": expression})

@@ -1,8 +1,9 @@
-//! The submodules test that the documentation agrees with the repository and the binary. This module finds the files
-//! that they check.
+//! The submodules test that the documentation agrees with the repository and the binary. This
+//! module finds the files that they check.
 //!
-//! `quickstart`, `production` and `testing` each run the commands of one guide. `examples` validates the YAML examples, and `samples`
-//! records the program output that the manual shows. The helper `markdown` parses a page, and `shell` runs its commands.
+//! `quickstart`, `production` and `testing` each run the commands of one guide. `examples`
+//! validates the YAML examples, and `samples` records the program output that the manual shows. The
+//! helper `markdown` parses a page, and `shell` runs its commands.
 
 mod markdown;
 mod shell;

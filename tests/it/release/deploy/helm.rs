@@ -1,5 +1,6 @@
-//! Tests the Helm chart in `deploy/helm` without running Helm. `make helm` renders each `tests/helm/NAME.values.yaml` to
-//! `tests/helm/NAME.yaml`. These tests inspect those files, and verify by checksum that they are up to date.
+//! Tests the Helm chart in `deploy/helm` without running Helm. `make helm` renders each
+//! `tests/helm/NAME.values.yaml` to `tests/helm/NAME.yaml`. These tests inspect those files, and
+//! verify by checksum that they are up to date.
 //!
 //! | Release | Values |
 //! |---|---|
@@ -9,8 +10,9 @@
 //! | `older` | An image tagged with a commit. It may predate 0.3.0, and then cannot derive its listen address from `PGOUTBOX_POD_IP` |
 //! | `tls` | An HTTP endpoint with TLS |
 //!
-//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. The object names of `shards` start with
-//! `shop-pgoutbox`, and its values ask for the service account `existing`. The relay's default HTTP port is 7432.
+//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. The object
+//! names of `shards` start with `shop-pgoutbox`, and its values ask for the service account
+//! `existing`. The relay's default HTTP port is 7432.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -57,7 +59,8 @@ fn env_var<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
     variables.iter().find(|it| it["name"] == name).map(|it| it["value"].as_str().unwrap())
 }
 
-/// An HTTP probe of the relay's container. The rollout tests use it to poll a relay as the kubelet would.
+/// An HTTP probe of the relay's container. The rollout tests use it to poll a relay as the kubelet
+/// would.
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
     pub(crate) path: String,
@@ -76,7 +79,8 @@ impl Probe {
 
 #[test]
 fn the_rendered_files_are_up_to_date() {
-    // The checksum file must list every input and output of `make helm`. Each line has a hash, two spaces and a path.
+    // The checksum file must list every input and output of `make helm`. Each line has a hash, two
+    // spaces and a path.
     let sums = read_repo_file("tests/helm/SHA256SUMS");
     let listed_files: BTreeSet<_> =
         sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
@@ -120,8 +124,8 @@ fn the_first_example_in_the_readme_equals_the_tested_values() {
     assert_eq!(serde_saphyr::from_str::<Value>(example).unwrap(), values);
 }
 
-/// The test imitates a pod, which has its secrets in environment variables and in files beside the configuration. It supplies every
-/// secret that one of the releases references.
+/// The test imitates a pod, which has its secrets in environment variables and in files beside the
+/// configuration. It supplies every secret that one of the releases references.
 #[test]
 fn the_relay_accepts_the_configuration_of_each_config_map() {
     for name in RELEASES_TO_LOAD {
@@ -145,15 +149,16 @@ fn the_relay_accepts_the_configuration_of_each_config_map() {
 
             let shown = String::from_utf8(output.stdout).unwrap();
             let shown: Value = serde_saphyr::from_str(&shown).unwrap();
-            // The pod's IP is an IPv6 address, so the relay listens on IPv6 unless the chart has set an address.
+            // The pod's IP is an IPv6 address, so the relay listens on IPv6 unless the chart has
+            // set an address.
             let listen = if name == "older" { "0.0.0.0:7432" } else { "[::]:7432" };
             assert_eq!(shown["http"]["listen"], listen);
         }
     }
 }
 
-/// The chart sets `http.listen` only if the image's tag does not prove a version of at least 0.3.0. Either way, it must keep the
-/// `http.token` that the values of both releases have.
+/// The chart sets `http.listen` only if the image's tag does not prove a version of at least 0.3.0.
+/// Either way, it must keep the `http.token` that the values of both releases have.
 #[test]
 fn only_an_image_that_may_be_older_gets_a_listen_address() {
     for (name, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
@@ -166,8 +171,9 @@ fn only_an_image_that_may_be_older_gets_a_listen_address() {
     }
 }
 
-/// The pod gets 10 s more than the relay's `grace_period`, because the relay must still confirm its position and close its
-/// connections after that period. `small` has the default `grace_period`, and the other two releases set their own.
+/// The pod gets 10 s more than the relay's `grace_period`, because the relay must still confirm its
+/// position and close its connections after that period. `small` has the default `grace_period`,
+/// and the other two releases set their own.
 #[test]
 fn the_termination_grace_period_exceeds_that_of_the_relay() {
     for (name, relay_grace_seconds) in [("small", 25), ("full", 60), ("shards", 5)] {
@@ -270,7 +276,8 @@ fn custom_pod_values_are_merged_into_relay_and_hook_pods() {
         assert_eq!(has_admin_secret, is_job);
         assert_eq!(never_restarts, is_job);
 
-        // A hook's service account must exist while the hook runs, so it must be a hook of the same phase.
+        // A hook's service account must exist while the hook runs, so it must be a hook of the same
+        // phase.
         let is_account_of_pod = |object: &&Value| {
             object["kind"] == "ServiceAccount"
                 && object["metadata"]["name"] == pod["serviceAccountName"]
@@ -299,7 +306,8 @@ fn an_existing_service_account_serves_relays_and_hooks() {
     assert!(rendered_objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
 
-/// During an outage, `/readyz` without the query refuses the active instance, so a rollout could never finish.
+/// During an outage, `/readyz` without the query refuses the active instance, so a rollout could
+/// never finish.
 #[test]
 fn the_readiness_probe_asks_whether_a_rollout_may_continue() {
     assert_eq!(Probe::from_chart("readinessProbe").path, "/readyz?rollout");

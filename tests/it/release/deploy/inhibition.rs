@@ -1,7 +1,9 @@
-//! Tests Alertmanager's inhibition rules in `deploy/alertmanager` with the labels that the Prometheus rules produce.
+//! Tests Alertmanager's inhibition rules in `deploy/alertmanager` with the labels that the
+//! Prometheus rules produce.
 //!
-//! A *source* alert inhibits a *target* alert if both satisfy a rule's matchers and agree on each label in its `equal`.
-//! A missing label counts as empty, so an alert whose expression aggregates a label away needs rules of its own.
+//! A *source* alert inhibits a *target* alert if both satisfy a rule's matchers and agree on each
+//! label in its `equal`. A missing label counts as empty, so an alert whose expression aggregates a
+//! label away needs rules of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +64,8 @@ fn prometheus_alerts(origin: Origin) -> Vec<Alert> {
     let mut alerts = Vec::new();
     for rule in prometheus_rules().values() {
         let mut alert = alert_with_all_labels(rule, origin);
-        // `and` and `unless` keep the labels of their left side, so only an aggregation of the first metric removes any.
+        // `and` and `unless` keep the labels of their left side, so only an aggregation of the
+        // first metric removes any.
         let expression = rule["expr"].as_str().unwrap();
         let (before_first_metric, _) = expression.split_once("pgoutbox_").unwrap();
         if let Some(captures) = aggregation.captures(before_first_metric) {
@@ -75,8 +78,8 @@ fn prometheus_alerts(origin: Origin) -> Vec<Alert> {
     alerts
 }
 
-/// Returns the alerts that the relay sends itself. They have the names and severities of the Prometheus rules, but are never
-/// aggregated, and have no `job`.
+/// Returns the alerts that the relay sends itself. They have the names and severities of the
+/// Prometheus rules, but are never aggregated, and have no `job`.
 fn built_in_alerts(origin: Origin) -> Vec<Alert> {
     let origin = Origin { job: "", ..origin };
     prometheus_rules().values().map(|rule| alert_with_all_labels(rule, origin)).collect()
@@ -115,7 +118,8 @@ fn inhibitions(sources: &[Alert], targets: &[Alert]) -> BTreeSet<String> {
     pairs
 }
 
-/// Returns the alerts that satisfy all `matchers`, each of which is a text such as `severity = "critical"`.
+/// Returns the alerts that satisfy all `matchers`, each of which is a text such as `severity =
+/// "critical"`.
 fn matching_alerts<'a>(alerts: &'a [Alert], matchers: &Value) -> Vec<&'a Alert> {
     let mut matching = Vec::from_iter(alerts);
     for matcher in strings(matchers) {

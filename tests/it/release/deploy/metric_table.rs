@@ -36,7 +36,8 @@ fn the_documentation_lists_exactly_the_registered_metrics() {
     assert_eq!(documented, registered, "each metric is listed once");
 }
 
-/// Each metric in the first scrape must have the name and type that `metric_families` reports, which the test above relies on.
+/// Each metric in the first scrape must have the name and type that `metric_families` reports,
+/// which the test above relies on.
 #[test]
 fn scraped_metrics_match_the_registered_families() {
     let text = pgoutbox::internals::metrics::metrics_at_start();

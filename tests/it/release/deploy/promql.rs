@@ -1,5 +1,6 @@
-//! Checks that a PromQL expression refers only to metrics and labels that the relay exports, and that it takes the rate
-//! of counters but not of gauges. The tests of the alert rules and of the dashboard use it.
+//! Checks that a PromQL expression refers only to metrics and labels that the relay exports, and
+//! that it takes the rate of counters but not of gauges. The tests of the alert rules and of the
+//! dashboard use it.
 //!
 //! promtool checks only the syntax, and so accepts an expression that can never match a series.
 
@@ -9,8 +10,8 @@ use std::sync::LazyLock;
 use pgoutbox::internals::metrics::Family;
 use regex::Regex;
 
-/// The labels that any series can have. The relay adds `relay`, and `shard` in a set of shards. Prometheus adds the
-/// others when it scrapes.
+/// The labels that any series can have. The relay adds `relay`, and `shard` in a set of shards.
+/// Prometheus adds the others when it scrapes.
 const COMMON_LABELS: [&str; 4] = ["relay", "shard", "instance", "job"];
 
 /// Declares a static regular expression that is compiled at its first use.
@@ -31,7 +32,8 @@ pattern!(GROUPING, r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^
 // This captures the metric that is passed to a function which requires a counter.
 pattern!(RATE_CALL, r"\b(?:rate|irate|increase)\((pgoutbox_\w+)");
 
-/// Returns a message for each metric or label in `expression` that `families` lacks, and for each wrong or missing rate.
+/// Returns a message for each metric or label in `expression` that `families` lacks, and for each
+/// wrong or missing rate.
 pub(super) fn find_problems(expression: &str, families: &[Family]) -> Vec<String> {
     let mut problems = Vec::new();
     for selector in SELECTOR.captures_iter(expression) {
@@ -65,7 +67,8 @@ pub(super) fn referenced_families<'a>(expression: &str, families: &'a [Family]) 
     METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families)).collect()
 }
 
-/// Returns the family of the sample name `sample`. The samples of a histogram add a suffix to the family's name.
+/// Returns the family of the sample name `sample`. The samples of a histogram add a suffix to the
+/// family's name.
 fn family_of<'a>(sample: &str, families: &'a [Family]) -> Option<&'a Family> {
     let is_histogram = |family: &Family| family.kind == "histogram";
     let exact_match = families.iter().find(|family| family.name == sample && !is_histogram(family));
@@ -84,7 +87,8 @@ fn labels_of(family: &Family) -> BTreeSet<String> {
     family.labels.iter().cloned().chain(implicit_labels).collect()
 }
 
-/// Returns a message for each label that `expression` groups or joins by, but that none of its metrics has.
+/// Returns a message for each label that `expression` groups or joins by, but that none of its
+/// metrics has.
 fn grouping_problems(expression: &str, families: &[Family]) -> Vec<String> {
     let known = possible_labels(expression, families);
     let mut problems = Vec::new();
@@ -96,15 +100,16 @@ fn grouping_problems(expression: &str, families: &[Family]) -> Vec<String> {
     problems
 }
 
-/// Returns a message for each gauge that is passed to `rate`, `irate` or `increase`, and for each counter or histogram
-/// that is not. Those functions mistake a falling gauge for a counter reset, and a raw counter shows little more than
-/// how long the process has run.
+/// Returns a message for each gauge that is passed to `rate`, `irate` or `increase`, and for each
+/// counter or histogram that is not. Those functions mistake a falling gauge for a counter reset,
+/// and a raw counter shows little more than how long the process has run.
 fn rate_problems(expression: &str, families: &[Family]) -> Vec<String> {
     let rate_arguments: BTreeSet<String> =
         RATE_CALL.captures_iter(expression).map(|it| it[1].to_owned()).collect();
     let mut problems = Vec::new();
     for sample in METRIC.find_iter(expression).map(|it| it.as_str()) {
-        // An unknown metric counts as a gauge here, because `find_problems` already reports its name.
+        // An unknown metric counts as a gauge here, because `find_problems` already reports its
+        // name.
         let is_gauge = family_of(sample, families).is_none_or(|family| family.kind == "gauge");
         let needs_rate = !is_gauge;
         let has_rate = rate_arguments.contains(sample);

@@ -1,4 +1,5 @@
-//! Runs `promtool`, the Prometheus tool that checks and tests alert rules, for the tests of the files in `deploy`.
+//! Runs `promtool`, the Prometheus tool that checks and tests alert rules, for the tests of the
+//! files in `deploy`.
 
 use std::env;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Tests the Prometheus alert rules in `deploy/prometheus`. They must pass their promtool tests, refer only to metrics
-//! that exist, and agree with the relay's built-in alert rules.
+//! Tests the Prometheus alert rules in `deploy/prometheus`. They must pass their promtool tests,
+//! refer only to metrics that exist, and agree with the relay's built-in alert rules.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,8 +33,9 @@ fn promtool_accepts_the_rules_and_their_tests_pass() {
     let directory = repo_path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
 
-    // promtool evaluates every rule at every time step, which is slow. Each test case is therefore copied to its own file, with
-    // a rule file that has only the rules that the case asserts on.
+    // promtool evaluates every rule at every time step, which is slow. Each test case is therefore
+    // copied to its own file, with a rule file that has only the rules that the case asserts
+    // on.
     let scratch = TempDir::new().unwrap();
     let all_rules = read_yaml(RULES_FILE);
     let tests = read_yaml(RULE_TESTS_FILE);
@@ -62,7 +63,8 @@ fn promtool_accepts_the_rules_and_their_tests_pass() {
 
 #[test]
 fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
-    // For each alert name, this records whether a test expects it to be silent, and whether one expects it to fire.
+    // For each alert name, this records whether a test expects it to be silent, and whether one
+    // expects it to fire.
     let mut coverage: BTreeMap<String, [bool; 2]> =
         prometheus_rules().into_keys().map(|name| (name, [false; 2])).collect();
     for case in read_yaml(RULE_TESTS_FILE)["tests"].as_array().unwrap() {
@@ -126,8 +128,9 @@ fn the_prometheus_rules_match_the_built_in_rules() {
 /// Returns the `for` duration that the Prometheus counterpart of the built-in `rule` must have.
 fn expected_for_duration(rule: &AlertRule) -> String {
     let seconds = match rule.metric {
-        // The built-in rule fires after `threshold` seconds without a delivery. The Prometheus expression, `increase(…[2m]) == 0`,
-        // becomes true after the first 120 of those seconds, so `for` must add only the rest.
+        // The built-in rule fires after `threshold` seconds without a delivery. The Prometheus
+        // expression, `increase(…[2m]) == 0`, becomes true after the first 120 of those
+        // seconds, so `for` must add only the rest.
         AlertMetric::SecondsSinceDelivery => rule.threshold - 120.0,
         _ => rule.fire_after.as_secs_f64(),
     };
@@ -139,7 +142,8 @@ fn expected_for_duration(rule: &AlertRule) -> String {
     }
 }
 
-/// Returns text that the expression must contain in the Prometheus counterpart of the built-in `rule`.
+/// Returns text that the expression must contain in the Prometheus counterpart of the built-in
+/// `rule`.
 fn expected_condition(rule: &AlertRule) -> String {
     let AlertRule { threshold, .. } = rule;
     let sign = if rule.bound.name() == "above" { '>' } else { '<' };
@@ -167,8 +171,8 @@ fn expected_condition(rule: &AlertRule) -> String {
         AlertMetric::DeadEvents => "pgoutbox_dead_events > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
         AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
-        // Any other rule with "above 0" or "below 1" watches a gauge that is either 0 or 1. Its Prometheus expression tests that
-        // gauge for equality.
+        // Any other rule with "above 0" or "below 1" watches a gauge that is either 0 or 1. Its
+        // Prometheus expression tests that gauge for equality.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
         _ if sign == '<' && *threshold == 1.0 => "== 0".to_owned(),
         _ => format!("{sign} {threshold}"),

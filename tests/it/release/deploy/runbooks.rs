@@ -1,5 +1,5 @@
-//! Tests the runbooks in `docs/runbooks`. Every alert must link to a page that has the standard sections, and whose
-//! commands and SQL queries are valid.
+//! Tests the runbooks in `docs/runbooks`. Every alert must link to a page that has the standard
+//! sections, and whose commands and SQL queries are valid.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,8 +31,8 @@ fn page_names() -> BTreeSet<String> {
     names.map(|name| name.strip_suffix(".md").expect("a page").to_owned()).collect()
 }
 
-/// Returns the name of the page that the runbook URL of `rule` links to. `AlertRule::defaults(FOLDER)` gives each built-in
-/// rule a URL of the form `FOLDER/NAME.md`.
+/// Returns the name of the page that the runbook URL of `rule` links to.
+/// `AlertRule::defaults(FOLDER)` gives each built-in rule a URL of the form `FOLDER/NAME.md`.
 fn page_of(rule: &AlertRule) -> String {
     let page = rule.runbook_url.as_ref().unwrap().strip_prefix(FOLDER);
     let page = page.and_then(|page| page.strip_prefix('/')?.strip_suffix(".md"));

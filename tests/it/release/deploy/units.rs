@@ -1,5 +1,5 @@
-//! Tests that the restart policy of the systemd unit matches the relay's exit codes, and that the configuration file in
-//! the package is valid.
+//! Tests that the restart policy of the systemd unit matches the relay's exit codes, and that the
+//! configuration file in the package is valid.
 
 use std::fs;
 use std::process::Command;
@@ -9,7 +9,8 @@ use tempfile::TempDir;
 use super::read_repo_file;
 use crate::support::{Database, Relay, Server, Settings};
 
-/// Returns whether systemd restarts the service after exit code `code`. It also asserts that restarts are unlimited.
+/// Returns whether systemd restarts the service after exit code `code`. It also asserts that
+/// restarts are unlimited.
 fn systemd_restarts_after(code: i32) -> bool {
     let unit = read_repo_file("deploy/systemd/pgoutbox.service");
     let values = |directive: &str| -> Vec<String> {
@@ -50,7 +51,8 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
 
 /// Returns `line` with a newline, and without its `#` if it is a commented-out setting.
 ///
-/// A prose comment has exactly one space after its `#`. A commented-out setting has none, or its YAML indentation.
+/// A prose comment has exactly one space after its `#`. A commented-out setting has none, or its
+/// YAML indentation.
 fn uncomment_setting(line: &str) -> String {
     if let Some((before, after)) = line.split_once('#') {
         let is_comment_line = before.trim().is_empty();

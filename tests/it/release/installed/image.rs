@@ -1,8 +1,8 @@
-//! Tests the container image without a container engine. The relay runs in a chroot that has only the image's files,
-//! as the image's user and with a read-only root file system.
+//! Tests the container image without a container engine. The relay runs in a chroot that has only
+//! the image's files, as the image's user and with a read-only root file system.
 //!
-//! `dist_artifact` finds a file that `make dist` has built, by the end of its name. `assert_prints_an_event` starts the given command,
-//! and inserts events until it prints one.
+//! `dist_artifact` finds a file that `make dist` has built, by the end of its name.
+//! `assert_prints_an_event` starts the given command, and inserts events until it prints one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,8 +18,9 @@ use crate::support::{
     Topics, run_to_end,
 };
 
-/// A shell script that imitates a container engine. It mounts the directory `$0` read-only, checks that writing there
-/// fails, and runs the `pgoutbox` subcommand `$2` inside it as the user and group `$1`.
+/// A shell script that imitates a container engine. It mounts the directory `$0` read-only, checks
+/// that writing there fails, and runs the `pgoutbox` subcommand `$2` inside it as the user and
+/// group `$1`.
 const CHROOT_SCRIPT: &str = r#"
     mount --make-rprivate / && mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && ! touch "$0/x" 2>/dev/null &&
     exec chroot --userspec="$1" "$0" /usr/bin/pgoutbox "$2" -c /etc/pgoutbox/pgoutbox.yaml"#;
@@ -73,7 +74,8 @@ impl UnpackedImage {
         fs::write(path, text).unwrap();
     }
 
-    /// Writes `settings` into the image, and returns a command that runs a `pgoutbox` subcommand there.
+    /// Writes `settings` into the image, and returns a command that runs a `pgoutbox` subcommand
+    /// there.
     fn command(&self, settings: &Settings, subcommand: &str) -> Command {
         self.write("etc/pgoutbox/pgoutbox.yaml", &settings.text());
         let mut program = Command::new("unshare");
@@ -135,13 +137,14 @@ async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
         let output = image.command(&settings, "check").output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    // The broker's certificate is from a private CA, so `check` must reject the broker as a stranger until a bundle contains that CA.
+    // The broker's certificate is from a private CA, so `check` must reject the broker as a
+    // stranger until a bundle contains that CA.
     let (code_without_ca, _) = check();
     assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
 
     for bundle in CA_BUNDLE_PATHS {
-        // Remove the earlier bundles, so that only the current path can supply the CA. This also deletes the configuration file, which
-        // `image.command` writes again for each run.
+        // Remove the earlier bundles, so that only the current path can supply the CA. This also
+        // deletes the configuration file, which `image.command` writes again for each run.
         fs::remove_dir_all(image.root().join("etc")).unwrap();
         image.write(bundle, &fs::read_to_string(certificates.ca_certificate()).unwrap());
         let (code, lines) = check();

@@ -1,5 +1,5 @@
-//! Boots a minimal Debian system with systemd and the pgoutbox package in Linux namespaces, for the tests of the
-//! installed package.
+//! Boots a minimal Debian system with systemd and the pgoutbox package in Linux namespaces, for the
+//! tests of the installed package.
 
 use std::env;
 use std::fs;
@@ -13,7 +13,8 @@ use crate::support::{Process, Settings, children_of, wait_until};
 /// The Debian releases that the package is tested on.
 pub(super) const DEBIAN_RELEASES: [&str; 2] = ["bookworm", "trixie"];
 
-/// A Debian system whose systemd runs as PID 1 in its own namespaces. Dropping it kills all of its processes.
+/// A Debian system whose systemd runs as PID 1 in its own namespaces. Dropping it kills all of its
+/// processes.
 pub(super) struct Machine {
     /// The `unshare` process that created the namespaces. Its child, systemd, dies with it.
     _unshare: Process,
@@ -23,12 +24,14 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Boots a Debian `release` with the package installed, and waits until systemd has finished starting.
+    /// Boots a Debian `release` with the package installed, and waits until systemd has finished
+    /// starting.
     pub(super) async fn boot(release: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new("unshare");
         command.args(["--pid", "--mount", "--cgroup", "--uts", "--fork", "--kill-child"]);
-        // The script takes the release's root file system and the package. It installs the package there, and then becomes systemd.
+        // The script takes the release's root file system and the package. It installs the package
+        // there, and then becomes systemd.
         command.arg("tests/it/release/installed/boot.sh");
         command.arg(Path::new(&env::var("DEBIAN_MACHINES").expect("make test-dist")).join(release));
         command.arg(dist_artifact(".deb"));
@@ -37,7 +40,8 @@ impl Machine {
         let mut systemd_pid = None;
         let unshare_pid = unshare.pid();
         unshare
-            // systemd has finished starting when it reports `running`, or `degraded` if some unit has failed.
+            // systemd has finished starting when it reports `running`, or `degraded` if some unit
+            // has failed.
             .wait_ready(async |_| {
                 systemd_pid = children_of(unshare_pid).first().copied();
                 let Some(pid) = systemd_pid else { return false };
@@ -98,7 +102,8 @@ impl Machine {
         errors.map(str::to_owned).collect()
     }
 
-    /// Waits until the relay has failed more than `previous_count` times, and its latest error contains `reason`.
+    /// Waits until the relay has failed more than `previous_count` times, and its latest error
+    /// contains `reason`.
     pub(super) async fn wait_for_exit_error(&self, previous_count: usize, reason: &str) {
         wait_until(&format!("an end by `{reason}`"), async || {
             let errors = self.exit_errors();

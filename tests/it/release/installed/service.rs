@@ -1,12 +1,15 @@
-//! Tests the installed service under a real systemd. The service waits for an unavailable database or a missing topic,
-//! resumes without a command once an operator has fixed the cause, and stays stopped only while its configuration is invalid.
+//! Tests the installed service under a real systemd. The service waits for an unavailable database
+//! or a missing topic, resumes without a command once an operator has fixed the cause, and stays
+//! stopped only while its configuration is invalid.
 //!
-//! The relay sends each aggregate type to the topic of that name. `database.insert(aggregate_type, aggregate_id, N)` commits
-//! an event with the payload `{"n": N}`. `topics.create` takes a name, a partition count, a replication factor and topic
-//! settings. `machine.write` writes a file below `/etc/pgoutbox`.
+//! The relay sends each aggregate type to the topic of that name. `database.insert(aggregate_type,
+//! aggregate_id, N)` commits an event with the payload `{"n": N}`. `topics.create` takes a name, a
+//! partition count, a replication factor and topic settings. `machine.write` writes a file below
+//! `/etc/pgoutbox`.
 //!
-//! `machine.exit_errors` has the final error of each relay process that has failed. `wait_for_exit_error(n, text)` waits until there are
-//! more than `n` of those, and the latest contains `text`.
+//! `machine.exit_errors` has the final error of each relay process that has failed.
+//! `wait_for_exit_error(n, text)` waits until there are more than `n` of those, and the latest
+//! contains `text`.
 
 use std::time::Duration;
 
@@ -18,7 +21,8 @@ use crate::support::{
     small_unless_soak, wait_while_progressing,
 };
 
-/// A Debian machine with the package installed and configured, and the PostgreSQL and Kafka servers for its relay.
+/// A Debian machine with the package installed and configured, and the PostgreSQL and Kafka servers
+/// for its relay.
 struct Fixture {
     machine: Machine,
     server: PrivatePostgres,
@@ -66,15 +70,18 @@ async fn the_service_waits_for_an_unavailable_database_and_a_missing_topic() {
         // Stop PostgreSQL in its `fast` shutdown mode.
         assert!(fixture.server.stop("fast").has_stopped);
 
-        // Start the service while PostgreSQL is down, and let it retry for the length of the outage.
+        // Start the service while PostgreSQL is down, and let it retry for the length of the
+        // outage.
         let outage_start = Instant::now();
         fixture.machine.systemctl("start pgoutbox");
         fixture.machine.wait_for_log("cannot stream; retrying").await;
-        // The outage lasts 3 s, or 300 s in a soak run, which is the long variant of the test suite.
+        // The outage lasts 3 s, or 300 s in a soak run, which is the long variant of the test
+        // suite.
         let outage = small_unless_soak(Duration::from_secs(3), Duration::from_secs(300));
         wait_while_progressing("the end of the outage", async || {
             let elapsed = outage_start.elapsed();
-            // The wait ends on `Ok`. It times out only if the value in `Err` stops changing, which the elapsed time never does.
+            // The wait ends on `Ok`. It times out only if the value in `Err` stops changing, which
+            // the elapsed time never does.
             if elapsed > outage { Ok(()) } else { Err(elapsed) }
         })
         .await;
@@ -144,11 +151,13 @@ async fn a_wrong_configuration_stops_the_service_until_it_is_saved_without_the_m
         assert!(last.contains("`sorce`"), "{log}");
         assert_eq!(fixture.machine.exit_errors().len(), 1, "{log}");
 
-        // The unit `pgoutbox.path` watches the file, and starts the service when the correction is saved.
+        // The unit `pgoutbox.path` watches the file, and starts the service when the correction is
+        // saved.
         fixture.machine.write_config(&fixture.settings);
         fixture.insert_and_wait_for_delivery(1).await;
 
-        // A manual stop also stops the unit that watches the configuration, so that an edit does not start the relay.
+        // A manual stop also stops the unit that watches the configuration, so that an edit does
+        // not start the relay.
         fixture.machine.systemctl("stop pgoutbox");
         fixture.machine.wait_for_unit_state("pgoutbox.path", "inactive").await;
     }

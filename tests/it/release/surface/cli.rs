@@ -1,5 +1,6 @@
-//! Tests that the commands, flags and environment variables match `tests/surface/cli.txt`, so that none disappears
-//! after a release. An entry is a command, optionally followed by a flag or by `$VARIABLE`.
+//! Tests that the commands, flags and environment variables match `tests/surface/cli.txt`, so that
+//! none disappears after a release. An entry is a command, optionally followed by a flag or by
+//! `$VARIABLE`.
 
 use std::process::{Command, Output};
 
@@ -9,7 +10,8 @@ use crate::support::commands_in_help;
 #[test]
 fn commands_and_flags_match_the_list() {
     let mut observed = entries_in_help("pgoutbox");
-    // A deprecated alias may be hidden from the help, but the parser must accept it, with or without a value.
+    // A deprecated alias may be hidden from the help, but the parser must accept it, with or
+    // without a value.
     let missing_from_help = &read_list("cli.txt") - &observed;
     for entry in missing_from_help {
         let is_variable = entry.contains('$');
@@ -26,8 +28,9 @@ fn commands_and_flags_match_the_list() {
 /// Returns the entries that `--help` shows for `command` and, recursively, for its subcommands.
 fn entries_in_help(command: &str) -> Entries {
     let text = String::from_utf8(run_help(command).stdout).unwrap();
-    // clap prints an option as `-c, --config <FILE> … [env: NAME=]`, indented by two spaces, with four more spaces in place of a
-    // missing short flag. `regex_captures` returns the first capture group of each match.
+    // clap prints an option as `-c, --config <FILE> … [env: NAME=]`, indented by two spaces, with
+    // four more spaces in place of a missing short flag. `regex_captures` returns the first
+    // capture group of each match.
     let long_flags = regex_captures(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
     let short_flags = regex_captures(r"(?m)^  (-\w)\b", &text);
     let variables =
@@ -42,7 +45,8 @@ fn entries_in_help(command: &str) -> Entries {
     entries
 }
 
-/// Runs a command line with `--help` appended. Its first word, `pgoutbox`, is replaced by the built binary.
+/// Runs a command line with `--help` appended. Its first word, `pgoutbox`, is replaced by the built
+/// binary.
 fn run_help(line: &str) -> Output {
     let words = line.split_whitespace().skip(1);
     Command::new(env!("CARGO_BIN_EXE_pgoutbox")).args(words).arg("--help").output().unwrap()

@@ -1,5 +1,5 @@
-//! Tests that the routes of the HTTP endpoint match `tests/surface/http.txt`, so that none disappears after a release.
-//! A route is a method and a path, such as `GET /status`.
+//! Tests that the routes of the HTTP endpoint match `tests/surface/http.txt`, so that none
+//! disappears after a release. A route is a method and a path, such as `GET /status`.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -16,7 +16,8 @@ async fn routes_match_the_list(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
-    // The server cannot list its routes, so try every path that its source code or the list contains.
+    // The server cannot list its routes, so try every path that its source code or the list
+    // contains.
     let mut paths = regex_captures(
         r#""(/[\w./-]*)""#,
         &read_source_code(&["src/service/http.rs", "src/service/http"]),
@@ -26,13 +27,15 @@ async fn routes_match_the_list(server: Server) {
         paths.insert(path.to_owned());
     }
 
-    // A POST to `/reload` replaces the relay, which could disturb later requests, so that path comes last.
+    // A POST to `/reload` replaces the relay, which could disturb later requests, so that path
+    // comes last.
     let mut paths = Vec::from_iter(paths);
     paths.sort_by_key(|path| path == "/reload");
 
     let mut observed = Entries::new();
     for path in paths {
-        // A POST needs a valid body. `"refresh"` is harmless: it only asks the relay to store the events that it holds in memory.
+        // A POST needs a valid body. `"refresh"` is harmless: it only asks the relay to store the
+        // events that it holds in memory.
         for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
             let route = format!("{method} {path}");
             if is_served(settings.http_port(), &route, body).await {
@@ -52,7 +55,8 @@ async fn is_served(port: u16, route: &str, body: &str) -> bool {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; "HTTP/1.0 200".len()];
     stream.read_exact(&mut status).await.unwrap();
-    // A route that expects another body, such as `POST /pause`, refuses this one with 400. An unknown route returns 405.
+    // A route that expects another body, such as `POST /pause`, refuses this one with 400. An
+    // unknown route returns 405.
     status.ends_with(b"200")
         || status.ends_with(b"202")
         || (route.starts_with("POST") && status.ends_with(b"400"))

@@ -1,12 +1,14 @@
-//! Tests that no JSON field disappears after a release. It collects the fields of HTTP responses, webhook requests,
-//! `--json` output and records on standard output, and compares them with `tests/surface/json.txt`.
+//! Tests that no JSON field disappears after a release. It collects the fields of HTTP responses,
+//! webhook requests, `--json` output and records on standard output, and compares them with
+//! `tests/surface/json.txt`.
 //!
-//! Many fields appear only in a certain state of the relay, so the scenarios bring about one such state after another.
-//! `database.insert` takes an aggregate type, an aggregate ID and an event number. `wait_parked` and `event_id` identify
-//! events by that number.
+//! Many fields appear only in a certain state of the relay, so the scenarios bring about one such
+//! state after another. `database.insert` takes an aggregate type, an aggregate ID and an event
+//! number. `wait_parked` and `event_id` identify events by that number.
 //!
-//! `Entries` is a set of lines, and `read_list` loads one from `tests/surface`. `assert_matches_list` asserts that such a file has exactly
-//! the given entries. `member_paths` returns the path of each field in a JSON document, after a prefix.
+//! `Entries` is a set of lines, and `read_list` loads one from `tests/surface`.
+//! `assert_matches_list` asserts that such a file has exactly the given entries. `member_paths`
+//! returns the path of each field in a JSON document, after a prefix.
 
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;
@@ -19,7 +21,8 @@ use crate::support::{
     kafka_brokers, wait_until,
 };
 
-/// The objects whose members are ignored, because their keys are data or depend on the server's other slots.
+/// The objects whose members are ignored, because their keys are data or depend on the server's
+/// other slots.
 const IGNORED_OBJECT_PATHS: [&str; 4] =
     [".other_slots[].decoding.", ".annotations.", ".labels.", ".not_read."];
 
@@ -36,13 +39,16 @@ async fn json_fields_match_the_list() {
     assert_matches_list("json.txt", &unconditional);
 }
 
-/// A conditional field cannot be observed reliably, so this searches the source code for a serialized field of its name.
+/// A conditional field cannot be observed reliably, so this searches the source code for a
+/// serialized field of its name.
 #[test]
 fn conditional_fields_are_still_declared() {
-    // Capture the definition of each type that derives `Serialize`, from the line after the attribute to the closing brace.
+    // Capture the definition of each type that derives `Serialize`, from the line after the
+    // attribute to the closing brace.
     let serialized_types =
         regex_captures(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &read_source_code(&["src"]));
-    // Capture the name in each `field: Type`, and in each `Variant(String)`, which serde also writes as a JSON field.
+    // Capture the name in each `field: Type`, and in each `Variant(String)`, which serde also
+    // writes as a JSON field.
     let declared = regex_captures(r"(\w+)(?:: |\(String\))", &String::from_iter(serialized_types));
     // Ignore case and underscores, because serde converts the names of variants.
     let normalize = |name: &str| name.replace('_', "").to_lowercase();
@@ -56,7 +62,8 @@ fn conditional_fields_are_still_declared() {
     assert_matches_list(CONDITIONAL_FIELDS_FILE, &observed);
 }
 
-/// Takes a relay through parking, a reconnect, a standby, a halt and the removal of its table from the publication.
+/// Takes a relay through parking, a reconnect, a standby, a halt and the removal of its table from
+/// the publication.
 async fn observe_kafka_relay(fields: &mut ObservedFields) {
     let database = create_outbox_database().await;
     let sql = database.sql();
@@ -73,7 +80,8 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
         .with("alerts.rules", json!([{"parked_events": {"above": 0, "for": "0s"}}]));
     Relay::init(&settings, &database.admin_url());
     sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
-    // Create a second slot, which the relay does not use, so that `/monitor/other_slots` has an entry.
+    // Create a second slot, which the relay does not use, so that `/monitor/other_slots` has an
+    // entry.
     database.create_witness_slot().await;
     fields.add_command_output(&settings, "check", &[]);
 
@@ -90,7 +98,8 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     let mut relay = Relay::streaming(&settings).await;
     database.wait_parked([2]).await;
     Reader::new(&topics).read_count(1);
-    // Wait for each optional part of `/status`. An *obstacle* is a cause for which events are parked.
+    // Wait for each optional part of `/status`. An *obstacle* is a cause for which events are
+    // parked.
     for pointer in [
         "/parked/obstacles/0",
         "/alerts/0",
@@ -144,8 +153,9 @@ async fn observe_stdout_relay(fields: &mut ObservedFields) {
     let database = create_outbox_database().await;
     let sql = database.sql();
     sql.run(r"ALTER TABLE outbox ADD bytes bytea DEFAULT '\xff', ADD part int DEFAULT 0").await;
-    // The payload column `bytes` is not valid UTF-8. The first route replaces it with text, which gives the default fields. The
-    // second produces a binary key and payload and an explicit partition, which need the optional fields.
+    // The payload column `bytes` is not valid UTF-8. The first route replaces it with text, which
+    // gives the default fields. The second produces a binary key and payload and an explicit
+    // partition, which need the optional fields.
     let routes = json!([
         {"match": {"aggregate_type": "text"}, "value": {"n": "${part}"}},
         {"key": "${bytes}", "partition": "part", "timestamp": "broker"},
@@ -168,12 +178,14 @@ async fn observe_stdout_relay(fields: &mut ObservedFields) {
     fields.add_status(&mut relay, "/monitor/unsent_events").await;
 }
 
-/// The JSON fields seen so far. Each entry is an origin and a path, such as `/status .sinks[].name`.
+/// The JSON fields seen so far. Each entry is an origin and a path, such as `/status
+/// .sinks[].name`.
 #[derive(Default)]
 struct ObservedFields(Entries);
 
 impl ObservedFields {
-    /// Adds the fields of `document`. Its `origin` is the command, HTTP path or output that produced it.
+    /// Adds the fields of `document`. Its `origin` is the command, HTTP path or output that
+    /// produced it.
     fn add(&mut self, origin: &str, document: &Value) {
         let paths = member_paths(&format!("{origin} "), document).into_iter();
         self.0.extend(
@@ -181,7 +193,8 @@ impl ObservedFields {
         );
     }
 
-    /// Waits until `/status` has a value at the JSON `pointer`, then adds the fields of that document and returns it.
+    /// Waits until `/status` has a value at the JSON `pointer`, then adds the fields of that
+    /// document and returns it.
     async fn add_status(&mut self, relay: &mut Relay, pointer: &str) -> Value {
         let has_value = |status: &Value| status.pointer(pointer).is_some_and(|it| !it.is_null());
         let status = relay.wait_status(&format!("{pointer} in /status"), has_value).await;

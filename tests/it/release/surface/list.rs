@@ -1,5 +1,6 @@
-//! Provides the helpers of the public surface tests. Each file in `tests/surface` lists names that users depend on, one
-//! entry per line. A test collects the entries that the program has now, and compares them with such a file.
+//! Provides the helpers of the public surface tests. Each file in `tests/surface` lists names that
+//! users depend on, one entry per line. A test collects the entries that the program has now, and
+//! compares them with such a file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +37,8 @@ pub(super) fn assert_matches_list(file: &str, observed: &Entries) {
     assert!(problems.is_empty(), "{problems}");
 }
 
-/// Returns the path of every object member in `value`, such as `.sinks[].name`. Each path starts with `prefix`.
+/// Returns the path of every object member in `value`, such as `.sinks[].name`. Each path starts
+/// with `prefix`.
 pub(super) fn member_paths(prefix: &str, value: &Value) -> Entries {
     match value {
         Value::Array(items) => {
@@ -58,8 +60,8 @@ pub(super) fn regex_captures(pattern: &str, text: &str) -> Entries {
     Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
-/// Returns the Rust code in these files and directories of the repository, without unit tests. Tests search it for
-/// names that the running program cannot list.
+/// Returns the Rust code in these files and directories of the repository, without unit tests.
+/// Tests search it for names that the running program cannot list.
 pub(super) fn read_source_code(relative_paths: &[&str]) -> String {
     relative_paths.iter().map(|path| read_code_without_tests(&Path::new(ROOT).join(path))).collect()
 }

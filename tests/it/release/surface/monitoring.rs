@@ -1,5 +1,5 @@
-//! Tests that the metrics, their types and labels, and the alert rules match the lists in `tests/surface`, so that none
-//! disappears after a release.
+//! Tests that the metrics, their types and labels, and the alert rules match the lists in
+//! `tests/surface`, so that none disappears after a release.
 
 use pgoutbox::internals::metrics::{Family, families, metrics_at_start};
 use serde_json::{Value, json};
@@ -9,7 +9,8 @@ use crate::support::{Relay, Settings};
 
 #[test]
 fn metrics_match_the_list() {
-    // This is the text of `/metrics` before a relay starts. Every sample must have the `relay` label, so `metrics.txt` omits it.
+    // This is the text of `/metrics` before a relay starts. Every sample must have the `relay`
+    // label, so `metrics.txt` omits it.
     let scrape = metrics_at_start();
     assert!(
         scrape.lines().all(|line| line.starts_with('#') || line.contains("relay=\"")),
@@ -27,7 +28,8 @@ fn metrics_match_the_list() {
 
 #[test]
 fn alerts_match_the_list() {
-    // The built-in rules depend on the source, so list them for both kinds. The connection settings are placeholders.
+    // The built-in rules depend on the source, so list them for both kinds. The connection settings
+    // are placeholders.
     let cassandra = json!({"contact_points": "a", "keyspace": "k", "group": "g", "topics": "t", "partitions": 1});
     let sources = [
         json!({"postgres": {"url": "postgres://relay@127.0.0.1/unused"}}),

@@ -1,5 +1,5 @@
-//! Tests that the crate's public items match `tests/surface/rust.txt`. This file also stops compiling if one of them
-//! disappears or changes its signature.
+//! Tests that the crate's public items match `tests/surface/rust.txt`. This file also stops
+//! compiling if one of them disappears or changes its signature.
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::list::{Entries, assert_matches_list, read_source_code, regex_captures};
 
-// These constants exist only to make the compiler check the signatures, including that the `Lsn` methods are `const`.
+// These constants exist only to make the compiler check the signatures, including that the `Lsn`
+// methods are `const`.
 const _: fn() -> ExitCode = pgoutbox::cli::main;
 const _: u64 = Lsn::new(Lsn::ZERO.as_u64()).plus(1_u64).bytes_since(Lsn::ZERO);
 const _: () = has_traits::<Lsn>();
@@ -26,8 +27,8 @@ where
 
 #[test]
 fn public_items_match_the_list() {
-    // Collect a line such as `lsn: const fn new` for each public item of each module that `lib.rs` exports. `regex_captures` returns
-    // the captured text of every match.
+    // Collect a line such as `lsn: const fn new` for each public item of each module that `lib.rs`
+    // exports. `regex_captures` returns the captured text of every match.
     let mut observed = Entries::new();
     let modules =
         regex_captures(r"(?m)^pub (?:mod|use) ([\w:]+);", &read_source_code(&["src/lib.rs"]));

@@ -1,7 +1,8 @@
-//! Tests that the configuration keys match `tests/surface/yaml.txt`, so that none disappears after a release. The
-//! program rejects an unknown key, so a file that loads proves that its keys exist.
+//! Tests that the configuration keys match `tests/surface/yaml.txt`, so that none disappears after
+//! a release. The program rejects an unknown key, so a file that loads proves that its keys exist.
 //!
-//! `yaml.txt` lists the path of each key. `every-key.yaml` holds several configurations that together use all of those keys.
+//! `yaml.txt` lists the path of each key. `every-key.yaml` holds several configurations that
+//! together use all of those keys.
 
 use serde_json::Value;
 
@@ -28,7 +29,8 @@ fn configuration_keys_match_the_list() {
 
 #[test]
 fn every_key_that_the_parser_reads_is_listed() {
-    // Exclude `route_test.rs`, which parses the test cases of `pgoutbox config test` and not the configuration.
+    // Exclude `route_test.rs`, which parses the test cases of `pgoutbox config test` and not the
+    // configuration.
     let parser_code = read_source_code(&["src/config.rs", "src/config"])
         .replace(&read_source_code(&["src/config/route_test.rs"]), "");
     // The parser passes each key as a string literal to one of these methods.

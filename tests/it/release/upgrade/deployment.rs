@@ -1,11 +1,14 @@
-//! Provides [`Deployment`], on which the upgrade tests run a released binary and the current one in turn.
+//! Provides [`Deployment`], on which the upgrade tests run a released binary and the current one in
+//! turn.
 //!
-//! The *seed* is the events that the release processes before the upgrade. It has three aggregate types: orders are only
-//! delivered, shipments are also resent, and payments are parked because their topic rejects them. A `History` is the
-//! set of committed events that a test expects in Kafka.
+//! The *seed* is the events that the release processes before the upgrade. It has three aggregate
+//! types: orders are only delivered, shipments are also resent, and payments are parked because
+//! their topic rejects them. A `History` is the set of committed events that a test expects in
+//! Kafka.
 //!
-//! The seed's events have the event type `seeded`. A `Workload` writes further random transactions, and returns their
-//! history. A relay stores the progress of its resend as JSON in the column `resend` of `pgoutbox.relay`.
+//! The seed's events have the event type `seeded`. A `Workload` writes further random transactions,
+//! and returns their history. A relay stores the progress of its resend as JSON in the column
+//! `resend` of `pgoutbox.relay`.
 
 use std::collections::BTreeSet;
 
@@ -37,20 +40,23 @@ pub(super) struct Deployment {
     pub(super) topics: Topics,
     /// The settings that run the current binary.
     pub(super) current_settings: Settings,
-    /// This is set if the release also leaves an incomplete key and a parked dead letter for the current binary.
+    /// This is set if the release also leaves an incomplete key and a parked dead letter for the
+    /// current binary.
     pub(super) unfinished_work: Option<UnfinishedWork>,
-    /// Whether the configuration has an old name for the key column, which only the column history explains.
+    /// Whether the configuration has an old name for the key column, which only the column history
+    /// explains.
     pub(super) has_renamed_key: bool,
 }
 
 impl Deployment {
-    /// Creates an empty database and the topics. If the release can park events, the payment topic rejects every event
-    /// as too large until [`Self::drain_parked_and_resend`].
+    /// Creates an empty database and the topics. If the release can park events, the payment topic
+    /// rejects every event as too large until [`Self::drain_parked_and_resend`].
     pub(super) async fn new(server: Server, release: Release, mode: Mode) -> Self {
         eprintln!("{release:?}, {mode:?}, {server:?}");
         let database = Database::create(server, "upgrade").await;
         let topics = Topics::new(&kafka_brokers(), "upgrade");
-        // The arguments after a topic's name are its partition count, its replication factor and its settings.
+        // The arguments after a topic's name are its partition count, its replication factor and
+        // its settings.
         topics.create("order", 3, 1, &[]).await;
         topics.create("shipment", 1, 1, &[]).await;
         let size_limit = release.parks_and_resends().then_some(("max.message.bytes", "64"));
@@ -70,8 +76,9 @@ impl Deployment {
         }
     }
 
-    /// Adds the events and routes of `work`, which make the release leave an incomplete key and a parked dead letter behind. This does
-    /// nothing for a release that is too old to store those.
+    /// Adds the events and routes of `work`, which make the release leave an incomplete key and a
+    /// parked dead letter behind. This does nothing for a release that is too old to store
+    /// those.
     pub(super) fn with_unfinished_work(mut self, work: UnfinishedWork) -> Self {
         if self.release.has_incomplete_keys() {
             self.current_settings = work.add_sink_and_routes(self.current_settings);
@@ -80,8 +87,8 @@ impl Deployment {
         self
     }
 
-    /// Configures the key column under an old name, which [`Self::install_release`] changes while the release runs. This does nothing
-    /// for a release that has no column history.
+    /// Configures the key column under an old name, which [`Self::install_release`] changes while
+    /// the release runs. This does nothing for a release that has no column history.
     pub(super) fn with_renamed_key(mut self) -> Self {
         if self.release.has_column_history() {
             self.current_settings = renamed_key::configure_old_name(self.current_settings);
@@ -105,7 +112,8 @@ impl Deployment {
         settings
     }
 
-    /// Sets the database up with the released binary, and returns its running relay once that has processed the seed.
+    /// Sets the database up with the released binary, and returns its running relay once that has
+    /// processed the seed.
     pub(super) async fn install_release(&self) -> Relay {
         let settings = self.released_settings();
         // The table is always created with the default column names.
@@ -114,7 +122,8 @@ impl Deployment {
             "init",
             &["--url", &self.database.admin_url(), "--create-table"],
         );
-        // The relay accepts either name for the event type column, but the seed and the workloads insert into `type`.
+        // The relay accepts either name for the event type column, but the seed and the workloads
+        // insert into `type`.
         self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
         if self.has_renamed_key {
             self.database.sql().run(renamed_key::USE_OLD_NAME_SQL).await;
@@ -145,8 +154,8 @@ impl Deployment {
         relay
     }
 
-    /// Stops the released relay. If the release supports resends, this first starts resending the shipments at `rate`
-    /// events per second, so that the stop interrupts that resend.
+    /// Stops the released relay. If the release supports resends, this first starts resending the
+    /// shipments at `rate` events per second, so that the stop interrupts that resend.
     pub(super) async fn stop_release_during_resend(&self, relay: Relay, rate: &str) {
         if !self.release.parks_and_resends() {
             return stop_cleanly(relay).await;
@@ -179,16 +188,16 @@ impl Deployment {
         run_successfully(&self.current_settings, "init", &["--url", &self.database.admin_url()]);
     }
 
-    /// Returns a workload of orders and payments, with 1 to 4 rows per transaction. Some of its events have the same keys as the
-    /// parked payments of the seed.
+    /// Returns a workload of orders and payments, with 1 to 4 rows per transaction. Some of its
+    /// events have the same keys as the parked payments of the seed.
     pub(super) fn workload(transactions: usize) -> Workload {
         Workload { transactions, types: &["order", "payment"], rows: 1..=4, ..Workload::default() }
     }
 
     /// Returns the history of the seed, numbered so that its events precede those of any workload.
     pub(super) async fn seed_history(&self) -> History {
-        // The last column is `Event::n`, an event's position within its key. A workload uses positive positions, so the seeded
-        // events of each key get …, -2, -1, 0.
+        // The last column is `Event::n`, an event's position within its key. A workload uses
+        // positive positions, so the seeded events of each key get …, -2, -1, 0.
         let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
                        1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
                      FROM outbox WHERE type = 'seeded'";
@@ -209,8 +218,8 @@ impl Deployment {
         read_all_committed(&history.of_type("order"), &mut Reader::new(&self.topics));
     }
 
-    /// Waits until the orders of `history` are in Kafka and its rejected payments are parked. Until they are parked, the
-    /// payments keep the confirmed position from advancing.
+    /// Waits until the orders of `history` are in Kafka and its rejected payments are parked. Until
+    /// they are parked, the payments keep the confirmed position from advancing.
     pub(super) async fn wait_until_settled(&self, history: &History) {
         self.wait_for_orders(history);
         if self.release.parks_and_resends() {
@@ -232,8 +241,8 @@ impl Deployment {
         );
         // Restoring the topic's default settings removes its size limit.
         self.topics.configure("payment", &[]).await;
-        // The result of `pgoutbox parked retry` is ignored, because the relay's automatic retry may already have delivered the
-        // events.
+        // The result of `pgoutbox parked retry` is ignored, because the relay's automatic retry may
+        // already have delivered the events.
         run_parked(&self.current_settings, &["retry", "--all"]);
         self.wait_until_true("SELECT count(*) = 0 FROM pgoutbox.parked").await;
         // The relay's slot has the name of the test's database.
@@ -248,8 +257,8 @@ impl Deployment {
         );
     }
 
-    /// Like [`Self::assert_delivered`], but ignores record timestamps in WAL mode. An event may be both streamed and
-    /// backfilled, and its two records then have different timestamps.
+    /// Like [`Self::assert_delivered`], but ignores record timestamps in WAL mode. An event may be
+    /// both streamed and backfilled, and its two records then have different timestamps.
     pub(super) fn assert_delivered_with_backfill(&self, history: &History) {
         let mut records = read_all_committed(history, &mut Reader::new(&self.topics)).to_vec();
         if self.mode == Mode::Wal {
@@ -260,8 +269,9 @@ impl Deployment {
         self.assert_records(history, records);
     }
 
-    /// Asserts that the `records` that no resend produced are the events of `history`, in order. The last record of each key must
-    /// be its newest event. `judge_topics` makes the comparison, and returns a report of the violations.
+    /// Asserts that the `records` that no resend produced are the events of `history`, in order.
+    /// The last record of each key must be its newest event. `judge_topics` makes the
+    /// comparison, and returns a report of the violations.
     fn assert_records(&self, history: &History, mut records: Vec<Record>) {
         records.retain(|record| !is_resent(record));
         let report = judge_topics(history, &records, &self.topics);
@@ -269,7 +279,8 @@ impl Deployment {
         report.assert_newest_last();
     }
 
-    /// Returns the payload number `n` of each shipment that has been resent to Kafka, and checks the order of those records.
+    /// Returns the payload number `n` of each shipment that has been resent to Kafka, and checks
+    /// the order of those records.
     pub(super) async fn resent_shipments(&self) -> BTreeSet<u64> {
         let mut records = Reader::new(&self.topics).read_to_end().to_vec();
         records.retain(is_resent);

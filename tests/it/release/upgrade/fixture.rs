@@ -1,19 +1,20 @@
 //! Saves the schema and state of a stopped release as SQL, and loads them into another server.
 //!
-//! The sibling module `record` saves these fixtures in `tests/upgrade`, and the module `stored` loads them to test upgrades
-//! without the released binaries. A [`Deployment`] is the database, topics and configuration of one such test.
-//! The *seed* is the events that the release has processed, all of which one transaction inserted. It includes numbered
-//! *shipments*, whose resend was interrupted when the release stopped.
+//! The sibling module `record` saves these fixtures in `tests/upgrade`, and the module `stored`
+//! loads them to test upgrades without the released binaries. A [`Deployment`] is the database,
+//! topics and configuration of one such test. The *seed* is the events that the release has
+//! processed, all of which one transaction inserted. It includes numbered *shipments*, whose resend
+//! was interrupted when the release stopped.
 //!
 //! Server-specific values are stored as placeholders:
 //!
 //! - `${lsn:N}` is N bytes from the slot's position, or from the end of the WAL if the relay polls.
 //! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
 //! - `${before_seed_xid}` and `${after_seed_xid}` are the `xmax` of those two snapshots.
-//! - `${writer}` is the ID of the transaction that loads the state. Version 2 of the state format stores its writer's
-//!   transaction ID to detect a restore.
-//! - `${yesterday}` replaces every date. If the release writes receipts, the seed's creation date is kept, because the
-//!   receipts contain a digest of the creation time.
+//! - `${writer}` is the ID of the transaction that loads the state. Version 2 of the state format
+//!   stores its writer's transaction ID to detect a restore.
+//! - `${yesterday}` replaces every date. If the release writes receipts, the seed's creation date
+//!   is kept, because the receipts contain a digest of the creation time.
 //! - The others are names, OIDs and transaction IDs: see [`server_identifiers`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +32,15 @@ use crate::support::{Database, Server, run_to_end};
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
 /// Separates the schema from the relay's state in a fixture file.
 const STATE_SEPARATOR: &str = "\n-- State\n";
-/// Precedes the last part of a fixture file, a JSON array of the numbers of the seeded shipments that were resent.
+/// Precedes the last part of a fixture file, a JSON array of the numbers of the seeded shipments
+/// that were resent.
 const RESENT_SEPARATOR: &str = "\n-- Already resent: ";
 
 /// The SQL expression that [`Deployment::seed_sql`] uses for `created_at`.
 const SEEDED_AT: &str = "now() - interval '2 days'";
 
-/// PostgreSQL's WAL starts after the first 16 MiB, so no real LSN is smaller. A smaller position is the counter that a
-/// polling relay uses in place of an LSN, which is the same on every server.
+/// PostgreSQL's WAL starts after the first 16 MiB, so no real LSN is smaller. A smaller position is
+/// the counter that a polling relay uses in place of an LSN, which is the same on every server.
 const FIRST_LSN: u64 = 1 << 24;
 
 /// Writes the fixture file for the deployment's release and mode.
@@ -54,8 +56,8 @@ pub(super) async fn save(deployment: &Deployment, server: Server) {
     .unwrap();
 }
 
-/// Loads the recorded schema, the seed and the recorded state into the deployment's empty database. Returns the numbers
-/// of the seeded shipments that the release had already resent.
+/// Loads the recorded schema, the seed and the recorded state into the deployment's empty database.
+/// Returns the numbers of the seeded shipments that the release had already resent.
 pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let text = fs::read_to_string(fixture_path(deployment)).expect("run `dev/test-upgrade record`");
     let (schema, rest) = text.split_once(STATE_SEPARATOR).unwrap();
@@ -64,7 +66,8 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let name = deployment.database.name();
     sql.run(&schema.replace("${name}", name)).await;
 
-    // Insert the seed between two snapshots. If the state has receipts, use the creation time that they recorded.
+    // Insert the seed between two snapshots. If the state has receipts, use the creation time that
+    // they recorded.
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
     let seeded_at = seeded_at.map_or(SEEDED_AT.to_owned(), |found| format!("'{}'", &found[1]));
@@ -105,7 +108,8 @@ fn dump_schema(database: &Database, server: Server) -> String {
     noise.replace_all(&dump, "").into_owned()
 }
 
-/// Returns an `INSERT` statement for each table in the schema `pgoutbox`, which restores its current rows.
+/// Returns an `INSERT` statement for each table in the schema `pgoutbox`, which restores its
+/// current rows.
 async fn dump_state(database: &Database) -> String {
     let tables =
         "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";
@@ -122,7 +126,8 @@ async fn dump_state(database: &Database) -> String {
     state
 }
 
-/// Replaces the server-specific values in the dumped `state` with the placeholders that the module comment lists.
+/// Replaces the server-specific values in the dumped `state` with the placeholders that the module
+/// comment lists.
 async fn with_placeholders(deployment: &Deployment, mut state: String) -> String {
     let database = &deployment.database;
     // Replace each snapshot, which has the form `xmin:xmax:xip_list`.
@@ -134,20 +139,23 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
     }
 
-    // The state's `horizon` fields hold transaction IDs that act as cutoffs, such as the one from which rows must have receipts. It only
-    // matters whether the seed is before or after such a cutoff, so each becomes `${before_seed_xid}` or `${after_seed_xid}`.
+    // The state's `horizon` fields hold transaction IDs that act as cutoffs, such as the one from
+    // which rows must have receipts. It only matters whether the seed is before or after such a
+    // cutoff, so each becomes `${before_seed_xid}` or `${after_seed_xid}`.
     let seed_xid = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
     let horizon_placeholder = |found: &Captures<'_>| {
         let is_after = found[2].parse::<u64>().unwrap() > seed_xid.parse().unwrap();
         format!("{}${{{}_seed_xid}}", &found[1], if is_after { "after" } else { "before" })
     };
-    // Group 1 is `"horizon": ` or `"horizon": {"xid": `, and group 2 is the ID. JSON from a text column has escaped quotes.
+    // Group 1 is `"horizon": ` or `"horizon": {"xid": `, and group 2 is the ID. JSON from a text
+    // column has escaped quotes.
     state = regex(r#"("horizon\\?": ?(?:\{\s*"xid": )?)(\d+)"#)
         .replace_all(&state, horizon_placeholder)
         .into_owned();
 
-    // In the row whose slot name ends with `/state`, `epoch` holds the writer's transaction ID. The replacement keeps group 1, and
-    // appends the literal text `${writer}`, because `$$` is an escaped dollar sign.
+    // In the row whose slot name ends with `/state`, `epoch` holds the writer's transaction ID. The
+    // replacement keeps group 1, and appends the literal text `${writer}`, because `$$` is an
+    // escaped dollar sign.
     state =
         regex(r#"(/state",\s+"epoch": )\d+"#).replace_all(&state, "${1}$${writer}").into_owned();
 
@@ -166,11 +174,12 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
     };
     state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date_placeholder).into_owned();
 
-    // A polling relay stores which process owns the outbox, with its host name and boot ID. Replace those with fixed values.
+    // A polling relay stores which process owns the outbox, with its host name and boot ID. Replace
+    // those with fixed values.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
-    // A resend stores hashes of the routes, which depend on this run's addresses. Remove them, so that the resumed resend
-    // treats the routes as unchanged.
+    // A resend stores hashes of the routes, which depend on this run's addresses. Remove them, so
+    // that the resumed resend treats the routes as unchanged.
     state = regex(r#""routes": \[[\d,\s]+\]"#).replace_all(&state, r#""routes": []"#).into_owned();
 
     for (name, value) in server_identifiers(deployment).await {
@@ -178,7 +187,8 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         state = value.replace_all(&state, NoExpand(&format!("${{{name}}}"))).into_owned();
     }
 
-    // Replace each LSN with its offset from the base. Polling counters and the maximum LSN depend on no server, and stay.
+    // Replace each LSN with its offset from the base. Polling counters and the maximum LSN depend
+    // on no server, and stay.
     let base = base_lsn(database).await;
     let lsn_placeholder = |found: &Captures<'_>| match found[1].parse::<Lsn>().unwrap() {
         lsn if !(FIRST_LSN..u64::MAX).contains(&lsn.as_u64()) => found[0].to_owned(),
@@ -211,7 +221,8 @@ async fn server_identifiers(deployment: &Deployment) -> BTreeMap<&'static str, S
     values
 }
 
-/// Returns the LSN that `${lsn:N}` is relative to: the slot's confirmed position, or without a slot the end of the WAL.
+/// Returns the LSN that `${lsn:N}` is relative to: the slot's confirmed position, or without a slot
+/// the end of the WAL.
 async fn base_lsn(database: &Database) -> u64 {
     database.confirmed().await.unwrap_or(database.wal_end().await).as_u64()
 }

@@ -1,20 +1,24 @@
-//! Tests an upgrade, a schema migration, a rollback and a second upgrade with the real released binaries, while writers
-//! keep committing. The submodules test further scenarios.
+//! Tests an upgrade, a schema migration, a rollback and a second upgrade with the real released
+//! binaries, while writers keep committing. The submodules test further scenarios.
 //!
-//! A [`Deployment`] has the database and topics on which the released and the current binary take turns. `install_release` sets it up with
-//! the released binary, and returns that running relay once it has processed the *seed*, a fixed set of initial events. Two kinds of
-//! events in the seed leave unfinished work for the upgrade:
+//! A [`Deployment`] has the database and topics on which the released and the current binary take
+//! turns. `install_release` sets it up with the released binary, and returns that running relay
+//! once it has processed the *seed*, a fixed set of initial events. Two kinds of events in the seed
+//! leave unfinished work for the upgrade:
 //!
-//! - Shipments are delivered. `stop_release_during_resend` starts to resend them, and stops the relay midway.
+//! - Shipments are delivered. `stop_release_during_resend` starts to resend them, and stops the
+//!   relay midway.
 //! - Payments are rejected by Kafka, and parked.
 //!
-//! `drain_parked_and_resend` makes Kafka accept the payments, and waits for them and for the end of the resend. `migrate` runs the current
-//! binary's `init`. `Deployment::workload` takes a number of transactions.
+//! `drain_parked_and_resend` makes Kafka accept the payments, and waits for them and for the end of
+//! the resend. `migrate` runs the current binary's `init`. `Deployment::workload` takes a number of
+//! transactions.
 
 /// Defines one test for each scenario function and source mode.
 ///
-/// The entry `name: min_state_format = 1, wal = Wal;` defines the test `name::wal`. That test calls the function `name`
-/// in WAL mode for each release whose stored state has format version 1 or later.
+/// The entry `name: min_state_format = 1, wal = Wal;` defines the test `name::wal`. That test calls
+/// the function `name` in WAL mode for each release whose stored state has format version 1 or
+/// later.
 macro_rules! scenarios {
     ($($name:ident: min_state_format = $format:literal, $($test:ident = $mode:ident),+;)+) => {$(
         mod $name {
@@ -62,14 +66,16 @@ async fn polling_relays_survive_upgrade_and_rollback() {
     }
 }
 
-/// Asserts that the audit reports none of the rows that the release has delivered, whether or not it wrote receipts.
+/// Asserts that the audit reports none of the rows that the release has delivered, whether or not
+/// it wrote receipts.
 fn assert_audit_passes(deployment: &Deployment) {
     let audit = Relay::command(&deployment.current_settings, "audit", &["--json"]);
     assert!(audit.status.success(), "{audit:?}");
 }
 
 async fn upgrade_and_roll_back(release: Release, mode: Mode) {
-    // The first release of pgoutbox requires `wal_level = logical`. The newest PostgreSQL test server runs without that, so use the oldest.
+    // The first release of pgoutbox requires `wal_level = logical`. The newest PostgreSQL test
+    // server runs without that, so use the oldest.
     let deployment = Deployment::new(Server::Oldest, release, mode).await;
     let database = &deployment.database;
     let relay = deployment.install_release().await;
@@ -108,8 +114,9 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.drain_parked_and_resend().await;
     history.merge(load.stop().await);
-    // Every event must have arrived in order. The rollback may cause a backfill, which does not know the rows' commit times. A duplicate's
-    // timestamp may therefore differ from that of its original.
+    // Every event must have arrived in order. The rollback may cause a backfill, which does not
+    // know the rows' commit times. A duplicate's timestamp may therefore differ from that of
+    // its original.
     deployment.assert_delivered_with_backfill(&history);
     if release.parks_and_resends() {
         assert_eq!(deployment.resent_shipments().await.len(), SEEDED_SHIPMENTS);

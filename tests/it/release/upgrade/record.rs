@@ -1,5 +1,6 @@
-//! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with work unfinished, and
-//! saves its schema and state. The tests in `stored.rs` load these fixtures, and check that the current binary resumes from them.
+//! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with
+//! work unfinished, and saves its schema and state. The tests in `stored.rs` load these fixtures,
+//! and check that the current binary resumes from them.
 //!
 //! A `Deployment` is the database, topics and configuration on which one release runs.
 
@@ -18,17 +19,21 @@ async fn fixtures_are_recorded() {
 
 async fn record(mode: Mode) {
     for release in Release::all_supporting(mode) {
-        // Record on the oldest PostgreSQL version, because every supported version can load its dump.
+        // Record on the oldest PostgreSQL version, because every supported version can load its
+        // dump.
         let deployment = Deployment::new(Server::Oldest, release, mode).await.with_renamed_key();
-        // Route a few events to a webhook that fails, so that the state also has an incomplete key and a parked dead letter.
+        // Route a few events to a webhook that fails, so that the state also has an incomplete key
+        // and a parked dead letter.
         let deployment =
             deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
-        // This runs the release's `init`, starts its relay, and lets the relay handle a fixed set of events.
+        // This runs the release's `init`, starts its relay, and lets the relay handle a fixed set
+        // of events.
         let relay = deployment.install_release().await;
         if release.has_pauses() {
             StoredPause::create(&deployment);
         }
-        // The resend's rate limit is low, so that the resend is still unfinished when the relay stops.
+        // The resend's rate limit is low, so that the resend is still unfinished when the relay
+        // stops.
         let resends_per_second = "25";
         deployment.stop_release_during_resend(relay, resends_per_second).await;
         fixture::save(&deployment, Server::Oldest).await;

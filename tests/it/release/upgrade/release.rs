@@ -12,7 +12,8 @@
 //! | `3f6b1437` | Incomplete keys |
 //! | `d0cc09b1` | Pauses and the column history |
 //!
-//! Commit hashes have no order, so the methods express "later than release X" as "has the feature that X added, but is not X".
+//! Commit hashes have no order, so the methods express "later than release X" as "has the feature
+//! that X added, but is not X".
 
 use std::env;
 use std::path::PathBuf;
@@ -38,7 +39,8 @@ impl Release {
     /// The last release whose instances neither list each other nor forward requests.
     pub(super) const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
 
-    /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE` selects only that release.
+    /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE`
+    /// selects only that release.
     pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {
         let all = include_str!("../../../upgrade/releases.txt").lines().map(Self);
         let selected_commit = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
@@ -68,7 +70,8 @@ impl Release {
         self.has_incomplete_keys() && self != Self::LAST_WITHOUT_PAUSE
     }
 
-    /// Returns whether the release follows renamed columns, which came in the same release as pauses.
+    /// Returns whether the release follows renamed columns, which came in the same release as
+    /// pauses.
     pub(super) fn has_column_history(self) -> bool {
         self.has_pauses()
     }

@@ -1,7 +1,9 @@
-//! Makes a released binary record a renamed key column in its column history, and checks that the current binary keeps that history.
+//! Makes a released binary record a renamed key column in its column history, and checks that the
+//! current binary keeps that history.
 //!
-//! The release starts while the key column is called `order_id`, and the column is then renamed to `aggregate_id`. The configuration
-//! keeps the old name, so a binary that cannot read the history finds no key column, and delivers nothing.
+//! The release starts while the key column is called `order_id`, and the column is then renamed to
+//! `aggregate_id`. The configuration keeps the old name, so a binary that cannot read the history
+//! finds no key column, and delivers nothing.
 
 use serde_json::json;
 
@@ -13,7 +15,8 @@ pub(super) const USE_OLD_NAME_SQL: &str = "ALTER TABLE outbox RENAME aggregate_i
 /// Gives the key column the name that the seed and the workloads use.
 pub(super) const USE_NEW_NAME_SQL: &str = "ALTER TABLE outbox RENAME order_id TO aggregate_id";
 
-/// Selects the outbox table's column history. The row `<slot>/state` has the table entries in its column `resend`.
+/// Selects the outbox table's column history. The row `<slot>/state` has the table entries in its
+/// column `resend`.
 const HISTORY_QUERY: &str = "\
 SELECT jsonb_path_query_first(resend, '$.tables.*.columns')
 FROM pgoutbox.relay WHERE slot = current_database() || '/state'";
@@ -29,7 +32,8 @@ impl StoredHistory {
         Self(database.sql().value(HISTORY_QUERY).await.unwrap())
     }
 
-    /// Checks that the database's history still contains everything that the release stored. It may have gained entries.
+    /// Checks that the database's history still contains everything that the release stored. It may
+    /// have gained entries.
     pub(super) async fn assert_kept(&self, database: &Database) {
         let Self(released) = self;
         let current = database.sql().value(HISTORY_QUERY).await.expect("the history is gone");
@@ -49,7 +53,8 @@ pub(super) fn configure_default_names(settings: Settings) -> Settings {
     settings.with("source.postgres.tables", json!([{"table": "public.outbox"}]))
 }
 
-/// Returns a query for whether the stored history has a column with the old name followed by the new one.
+/// Returns a query for whether the stored history has a column with the old name followed by the
+/// new one.
 pub(super) fn is_rename_stored_query() -> String {
     format!(
         r#"SELECT EXISTS (SELECT FROM jsonb_each(({HISTORY_QUERY}) -> 'names')

@@ -1,6 +1,6 @@
-//! Provides [`Scenario`], the fixture of the live upgrade tests. A test writes numbered events, and runs a released
-//! binary and the current one in turn, both delivering to standard output. The scenario collects their output, and
-//! checks it for missing, reordered and duplicate events.
+//! Provides [`Scenario`], the fixture of the live upgrade tests. A test writes numbered events, and
+//! runs a released binary and the current one in turn, both delivering to standard output. The
+//! scenario collects their output, and checks it for missing, reordered and duplicate events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -26,7 +26,8 @@ pub(super) struct Scenario {
     settings: Settings,
     /// Maps the number of each event that must be delivered to its ordering key.
     pub(super) expected: BTreeMap<u32, String>,
-    /// The numbers of the events that the stopped relays have printed, in order and including duplicates.
+    /// The numbers of the events that the stopped relays have printed, in order and including
+    /// duplicates.
     pub(super) delivered: Vec<u32>,
 }
 
@@ -47,7 +48,8 @@ impl Scenario {
         self.settings = self.current_settings().with("source.postgres.tables", tables);
     }
 
-    /// Returns the settings that run the current binary. Each call picks a new HTTP port, so that relays can overlap.
+    /// Returns the settings that run the current binary. Each call picks a new HTTP port, so that
+    /// relays can overlap.
     pub(super) fn current_settings(&self) -> Settings {
         self.settings.clone().with_free_http_port()
     }
@@ -68,7 +70,8 @@ impl Scenario {
         );
     }
 
-    /// Runs `sql`, after replacing `$name` with the name that the relay's role, slot and publication share.
+    /// Runs `sql`, after replacing `$name` with the name that the relay's role, slot and
+    /// publication share.
     pub(super) async fn run_sql(&self, sql: &str) {
         self.database.sql().run(&sql.replace("$name", self.database.name())).await;
     }
@@ -78,7 +81,8 @@ impl Scenario {
             .await;
     }
 
-    /// Inserts one event for each of `numbers`, spread over three keys, and adds them to the expected events.
+    /// Inserts one event for each of `numbers`, spread over three keys, and adds them to the
+    /// expected events.
     pub(super) async fn insert_events(
         &mut self,
         table: &str,
@@ -113,26 +117,30 @@ impl Scenario {
     pub(super) async fn stop(&mut self, mut relay: Relay, signal: &str) {
         relay.signal(signal);
         relay.wait_exit().await;
-        // `whole_log` is called only because it waits until all of the process's output has been collected.
+        // `whole_log` is called only because it waits until all of the process's output has been
+        // collected.
         relay.whole_log();
         self.delivered.extend(printed_numbers(&relay));
     }
 
-    /// Waits for every event and for the end of all backfills, stops `relay`, and checks the order and the duplicates.
+    /// Waits for every event and for the end of all backfills, stops `relay`, and checks the order
+    /// and the duplicates.
     pub(super) async fn finish_allowing_duplicates(
         &mut self,
         mut relay: Relay,
         max_duplicates: usize,
     ) {
         self.wait_delivered(&mut relay).await;
-        // New events must arrive too. Write one for each of the three keys, with numbers higher than any that a test uses.
+        // New events must arrive too. Write one for each of the three keys, with numbers higher
+        // than any that a test uses.
         self.insert_events("outbox", "live", 100_000..=100_002).await;
         self.wait_delivered(&mut relay).await;
 
-        // Wait until no table is pinned, which means that all backfills have ended. Despite its name, the JSON column `resend`
-        // also stores each table's progress, in which `pin` is an object while the table is pinned.
-        // An old schema lacks that column. Reading it through `to_jsonb` then gives NULL instead of an error, and
-        // `IS NOT FALSE` counts NULL as "not pinned".
+        // Wait until no table is pinned, which means that all backfills have ended. Despite its
+        // name, the JSON column `resend` also stores each table's progress, in which `pin`
+        // is an object while the table is pinned. An old schema lacks that column. Reading
+        // it through `to_jsonb` then gives NULL instead of an error, and `IS NOT FALSE`
+        // counts NULL as "not pinned".
         self.wait_until_true(
             "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') IS NOT FALSE
              FROM (SELECT to_jsonb(relay) -> 'resend' AS resend FROM pgoutbox.relay) AS state",

@@ -1,15 +1,17 @@
-//! Tests upgrades from the recorded schema and state of each release, without running the released binaries.
+//! Tests upgrades from the recorded schema and state of each release, without running the released
+//! binaries.
 //!
-//! In a recorded state, the release has delivered the orders and shipments of a fixed set of events, the *seed*. A release that
-//! supports parking and resends has also parked the seed's payments, and was stopped in the middle of resending the shipments.
-//! A release that supports them has also left a [`StoredPause`] and a [`StoredHistory`].
+//! In a recorded state, the release has delivered the orders and shipments of a fixed set of
+//! events, the *seed*. A release that supports parking and resends has also parked the seed's
+//! payments, and was stopped in the middle of resending the shipments. A release that supports them
+//! has also left a [`StoredPause`] and a [`StoredHistory`].
 //!
-//! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the recorded state into it, and
-//! `migrate` runs the current binary's `init`. Its `workload(n)` writes `n` transactions, and returns the *history* of their
-//! events.
+//! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the
+//! recorded state into it, and `migrate` runs the current binary's `init`. Its `workload(n)` writes
+//! `n` transactions, and returns the *history* of their events.
 //!
-//! Kafka rejects the payments at first. `drain_parked_and_resend` makes it accept them, and waits for their delivery and for the end of
-//! the resend. A slot has the name of its database.
+//! Kafka rejects the payments at first. `drain_parked_and_resend` makes it accept them, and waits
+//! for their delivery and for the end of the resend. A slot has the name of its database.
 
 use serde_json::Value;
 
@@ -42,7 +44,8 @@ async fn polling_relays_resume_from_released_state(server: Server) {
     }
 }
 
-/// Imitates with SQL what the first release does to the database after a rollback. The `live` tests run the real binary.
+/// Imitates with SQL what the first release does to the database after a rollback. The `live` tests
+/// run the real binary.
 async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
     let database = &deployment.database;
@@ -55,8 +58,8 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
     stop_cleanly(relay).await;
 
-    // The first release advances the slot and updates the relay's row, but stores no progress. The current binary cannot
-    // tell whether these events were delivered, so it must backfill them.
+    // The first release advances the slot and updates the relay's row, but stores no progress. The
+    // current binary cannot tell whether these events were delivered, so it must backfill them.
     let mut history = Deployment::workload(5).run(database).await;
     advance_slot(database).await;
     database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
@@ -101,10 +104,12 @@ async fn advance_slot(database: &Database) {
     .await;
 }
 
-/// Loads the recorded state of `release`, and checks that the current binary resumes before and after the migration.
+/// Loads the recorded state of `release`, and checks that the current binary resumes before and
+/// after the migration.
 async fn assert_resumes_from_recorded_state(server: Server, release: Release, mode: Mode) {
     let deployment = Deployment::new(server, release, mode).await.with_renamed_key();
-    // The release may also have left events undelivered because a webhook failed. That webhook now accepts them.
+    // The release may also have left events undelivered because a webhook failed. That webhook now
+    // accepts them.
     let mut deployment =
         deployment.with_unfinished_work(UnfinishedWork::with_accepting_webhook().await);
     // The recorded receipts date from yesterday, and must not expire during the test.
@@ -125,8 +130,8 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     };
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
-    // First replace only the binary, without migrating the schema. Events that the release delivered are not in the history,
-    // and must not arrive.
+    // First replace only the binary, without migrating the schema. Events that the release
+    // delivered are not in the history, and must not arrive.
     let mut history = write_events().await;
     let mut relay = deployment.start_current().await;
     deployment.wait_for_orders(&history);
@@ -146,8 +151,9 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
         unfinished_work.assert_finished(&deployment.current_settings).await;
     }
 
-    // Migrate the schema while the relay runs. If the relay started on the first release's schema, it must have warned once
-    // that `pgoutbox init` is needed. The schemas of later releases cause no such warning.
+    // Migrate the schema while the relay runs. If the relay started on the first release's schema,
+    // it must have warned once that `pgoutbox init` is needed. The schemas of later releases
+    // cause no such warning.
     deployment.migrate();
     history.merge(write_events().await);
     deployment.wait_for_orders(&history);
@@ -167,8 +173,9 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
         column_history.assert_kept(&deployment.database).await;
     }
     if release.has_receipts() {
-        // The seed's UUIDs count up from 1, with the shipments first, so this is the first order. Only the release has delivered it,
-        // so `pgoutbox trace` must understand the release's receipt.
+        // The seed's UUIDs count up from 1, with the shipments first, so this is the first order.
+        // Only the release has delivered it, so `pgoutbox trace` must understand the
+        // release's receipt.
         let order = format!("00000000-0000-0000-0000-{:012}", SEEDED_SHIPMENTS + 1);
         assert_eq!(traced_state(&deployment.current_settings, &order), "delivered");
         run_successfully(&deployment.current_settings, "audit", &[]);

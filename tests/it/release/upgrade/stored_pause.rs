@@ -1,6 +1,8 @@
-//! Makes a released binary leave a pause in its recorded state, and checks that the current binary obeys it.
+//! Makes a released binary leave a pause in its recorded state, and checks that the current binary
+//! obeys it.
 //!
-//! The paused sink is the webhook of [`UnfinishedWork`], so the pause holds back the parked dead letter, but no Kafka record.
+//! The paused sink is the webhook of [`UnfinishedWork`], so the pause holds back the parked dead
+//! letter, but no Kafka record.
 
 use serde_json::Value;
 
@@ -18,7 +20,8 @@ const PAUSES_QUERY: &str =
 pub(super) struct StoredPause(Value);
 
 impl StoredPause {
-    /// Pauses the webhook with the released binary. The pause has no expiry, so it still applies when the fixture is loaded.
+    /// Pauses the webhook with the released binary. The pause has no expiry, so it still applies
+    /// when the fixture is loaded.
     pub(super) fn create(deployment: &Deployment) {
         let arguments = ["--sink", WEBHOOK_SINK, "--reason", REASON];
         run_successfully(&deployment.released_settings(), "pause", &arguments);
@@ -35,7 +38,8 @@ impl StoredPause {
         Self(pause)
     }
 
-    /// Checks that `relay` reports the pause as it was stored, and has sent nothing to the webhook of `work`.
+    /// Checks that `relay` reports the pause as it was stored, and has sent nothing to the webhook
+    /// of `work`.
     pub(super) async fn assert_obeyed(&self, relay: &mut Relay, work: &UnfinishedWork) {
         let status =
             relay.wait_status("the pause", |it| it["paused"][0]["is_drained"] == true).await;

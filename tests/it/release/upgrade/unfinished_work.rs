@@ -1,8 +1,9 @@
-//! Makes a released binary leave unfinished work in its recorded state, and checks that the current binary finishes it
-//! after the upgrade. The work is one incomplete key and one parked dead letter.
+//! Makes a released binary leave unfinished work in its recorded state, and checks that the current
+//! binary finishes it after the upgrade. The work is one incomplete key and one parked dead letter.
 //!
-//! The incomplete key is `refund/r-1`, and the dead letter has the aggregate type `complaint`. These events go to a webhook,
-//! so that the upgrade tests' checks of the Kafka topics do not see them.
+//! The incomplete key is `refund/r-1`, and the dead letter has the aggregate type `complaint`.
+//! These events go to a webhook, so that the upgrade tests' checks of the Kafka topics do not see
+//! them.
 
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -10,8 +11,9 @@ use tokio::task::block_in_place;
 use super::deployment::run_successfully;
 use crate::support::{HttpMock, Relay, Settings, wait_until};
 
-/// Inserts the refunds 114 and 115, which share a key, and the complaint 116, which becomes a dead letter. It runs in the
-/// same transaction as `tests/upgrade/seed.sql`, whose events are numbered up to 113.
+/// Inserts the refunds 114 and 115, which share a key, and the complaint 116, which becomes a dead
+/// letter. It runs in the same transaction as `tests/upgrade/seed.sql`, whose events are numbered
+/// up to 113.
 pub(super) const SEED_SQL: &str = "
     INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload, created_at)
     SELECT lpad(n::text, 32, '0')::uuid, CASE WHEN n <= 115 THEN 'refund' ELSE 'complaint' END,
@@ -29,10 +31,11 @@ pub(super) struct UnfinishedWork {
 }
 
 impl UnfinishedWork {
-    /// Starts the webhook for the released binary. It rejects the complaint and any resend of the newest refund, and is
-    /// unavailable for dead letters.
+    /// Starts the webhook for the released binary. It rejects the complaint and any resend of the
+    /// newest refund, and is unavailable for dead letters.
     pub(super) async fn with_failing_webhook() -> Self {
-        // The mock passes in the raw text of a request, and takes the status code and body of the response.
+        // The mock passes in the raw text of a request, and takes the status code and body of the
+        // response.
         let answer = |request: &str| {
             let is_resent = request.to_lowercase().contains("pgoutbox-resent");
             let status = if request.starts_with("POST /dead") {
@@ -67,7 +70,8 @@ impl UnfinishedWork {
         settings.with(&url_key, self.webhook.url.as_str()).with("routes", routes)
     }
 
-    /// Makes the running release resend the refunds. The webhook rejects the newest one, which leaves their key incomplete.
+    /// Makes the running release resend the refunds. The webhook rejects the newest one, which
+    /// leaves their key incomplete.
     pub(super) fn make_key_incomplete(released: &Settings) {
         let arguments = ["--aggregate-type", "refund"];
         let output = block_in_place(|| Relay::command(released, "resend", &arguments));
@@ -75,7 +79,8 @@ impl UnfinishedWork {
         assert!(incomplete_keys_report(released).contains("refund/r-1"));
     }
 
-    /// Checks that the running relay delivers the parked complaint to the dead letter path, and can repair the incomplete key.
+    /// Checks that the running relay delivers the parked complaint to the dead letter path, and can
+    /// repair the incomplete key.
     pub(super) async fn assert_finished(&self, current: &Settings) {
         let letters = wait_until("the dead letter", async || {
             Some(self.take_requests()).filter(|requests| !requests.is_empty())
@@ -93,7 +98,8 @@ impl UnfinishedWork {
         assert!(incomplete_keys_report(current).contains("no incomplete keys"));
     }
 
-    /// Returns the requests since the last call, without the empty entries of connections on which the sink sent nothing.
+    /// Returns the requests since the last call, without the empty entries of connections on which
+    /// the sink sent nothing.
     pub(super) fn take_requests(&self) -> Vec<String> {
         let mut requests = self.webhook.take_requests();
         requests.retain(|request| !request.is_empty());

@@ -1,5 +1,5 @@
-//! Tests where events go after their Kafka topics were retired. The sink *retires* an idle topic by no longer
-//! monitoring it, and looks up its partitions again when the next event arrives.
+//! Tests where events go after their Kafka topics were retired. The sink *retires* an idle topic by
+//! no longer monitoring it, and looks up its partitions again when the next event arrives.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use crate::support::{Reader, Server, Settings, Topics, wait_until};
 
 on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
 
-/// This is enough topics that the sink fetches their metadata in a single request, instead of one request per topic.
+/// This is enough topics that the sink fetches their metadata in a single request, instead of one
+/// request per topic.
 const TOPIC_COUNT: usize = 20;
 /// How long the test stays idle. With its settings, the sink retires idle topics every second.
 const TIME_TO_RETIRE: Duration = Duration::from_secs(3);
@@ -63,8 +64,9 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     assert!(!fixture.relay.log().contains("replacing the producer"));
 }
 
-/// Makes the sink retire idle topics every second, and refresh its metadata only every ten minutes. The sink can then learn
-/// of new partitions only through its lookup when a retired topic gets an event.
+/// Makes the sink retire idle topics every second, and refresh its metadata only every ten minutes.
+/// The sink can then learn of new partitions only through its lookup when a retired topic gets an
+/// event.
 fn retire_without_refreshing(settings: Settings, topics: &Topics) -> Settings {
     let routes = json!([{"sink": "events", "topic": topics.name("${aggregate_type}")}]);
     settings
@@ -74,7 +76,8 @@ fn retire_without_refreshing(settings: Settings, topics: &Topics) -> Settings {
         .with_eager_topic_retirement()
 }
 
-/// Returns a statement that gives every topic the payloads from `first` to `last`, all with one key.
+/// Returns a statement that gives every topic the payloads from `first` to `last`, all with one
+/// key.
 fn insert_into_each_topic(first: u32, last: u32) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)

@@ -1,4 +1,5 @@
-//! Tests events that have no key, and routes that take the payload and a header from members of a JSON column.
+//! Tests events that have no key, and routes that take the payload and a header from members of a
+//! JSON column.
 
 use serde_json::json;
 

@@ -1,11 +1,12 @@
-//! Tests that a payload arrives unchanged wherever a route puts it in a message, and that a route can set a message's
-//! partition, timestamp and CloudEvents attributes.
+//! Tests that a payload arrives unchanged wherever a route puts it in a message, and that a route
+//! can set a message's partition, timestamp and CloudEvents attributes.
 //!
-//! `Fixture::start` runs the given SQL, publishes all tables, and starts a Kafka relay whose settings its last argument
-//! adapts. `topics.create` takes a name, a partition count, a replication factor and topic settings.
+//! `Fixture::start` runs the given SQL, publishes all tables, and starts a Kafka relay whose
+//! settings its last argument adapts. `topics.create` takes a name, a partition count, a
+//! replication factor and topic settings.
 //!
-//! `insert_and_read` runs SQL, expects the given number of records, and returns them sorted by topic and event ID. With
-//! `halting`, a rejected event halts the relay instead of being parked.
+//! `insert_and_read` runs SQL, expects the given number of records, and returns them sorted by
+//! topic and event ID. With `halting`, a rejected event halts the relay instead of being parked.
 
 use std::collections::HashMap;
 
@@ -26,11 +27,13 @@ on_postgres!(
 
 on_each_rabbitmq!(rabbitmq_payloads_are_unchanged_in_every_placement);
 
-/// The ways in which a route can embed the payload: as the whole value, as a member of a JSON object, as a string in
-/// such an object, in a header, or in a structured CloudEvent. An event's type names its placement, and selects the route.
+/// The ways in which a route can embed the payload: as the whole value, as a member of a JSON
+/// object, as a string in such an object, in a header, or in a structured CloudEvent. An event's
+/// type names its placement, and selects the route.
 const PLACEMENTS: [&str; 5] = ["plain", "member", "string", "header", "cloud"];
 
-/// Returns each test payload as its column type, the text that is inserted, and the text that PostgreSQL outputs.
+/// Returns each test payload as its column type, the text that is inserted, and the text that
+/// PostgreSQL outputs.
 fn payloads() -> Vec<(&'static str, String, String)> {
     let deeply_nested = format!("{}1{}", "[".repeat(1000), "]".repeat(1000));
     let numbers =
@@ -52,8 +55,9 @@ fn payloads() -> Vec<(&'static str, String, String)> {
     unchanged.into_iter().chain([normalized]).collect()
 }
 
-/// Returns the SQL that creates one table per column type, the SQL that inserts every payload for every placement, and
-/// the number of those rows. An event's ID is its placement and the index of its payload, such as `plain-0`.
+/// Returns the SQL that creates one table per column type, the SQL that inserts every payload for
+/// every placement, and the number of those rows. An event's ID is its placement and the index of
+/// its payload, such as `plain-0`.
 fn payload_sql() -> (String, String, usize) {
     let columns = "id text PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text";
     let tables = ["json", "jsonb", "text", "bytea"].map(|column_type| {
@@ -71,12 +75,14 @@ fn payload_sql() -> (String, String, usize) {
     (tables.join(";"), rows.join(";"), rows.len())
 }
 
-/// Returns whether a column type supports a placement. Only `bytea` has a limit: it cannot be embedded as text.
+/// Returns whether a column type supports a placement. Only `bytea` has a limit: it cannot be
+/// embedded as text.
 fn is_supported(placement: &str, column_type: &str) -> bool {
     (placement, column_type) != ("string", "bytea")
 }
 
-/// Returns one route for each placement. `target` has the settings that name their common destination.
+/// Returns one route for each placement. `target` has the settings that name their common
+/// destination.
 fn placement_routes(target: &Value) -> Value {
     let route = |placement: &str, options: Value| {
         let mut route = target.clone();
@@ -98,13 +104,13 @@ fn with_payload_tables(settings: Settings) -> Settings {
     settings.with("source.postgres.tables", Vec::from(tables))
 }
 
-/// Asserts that every payload has arrived unchanged in every placement. `received` maps each event ID to the message's
-/// value and its header `p`.
+/// Asserts that every payload has arrived unchanged in every placement. `received` maps each event
+/// ID to the message's value and its header `p`.
 fn assert_payloads_unchanged(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
     for (number, (column_type, _, text)) in payloads().into_iter().enumerate() {
         let quoted = serde_json::to_string(&text).unwrap();
-        // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it. In JSON, the `bytea` payload
-        // `\x00ff41` becomes the Base64 string `AP9B`.
+        // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it.
+        // In JSON, the `bytea` payload `\x00ff41` becomes the Base64 string `AP9B`.
         let (bytes, json, data_member) = match column_type {
             "bytea" => (b"\x00\xffA".to_vec(), r#""AP9B""#.to_owned(), "data_base64"),
             "text" => (text.clone().into_bytes(), quoted.clone(), "data"),
@@ -144,7 +150,8 @@ async fn kafka_payloads_are_unchanged_in_every_placement(server: Server) {
     assert_payloads_unchanged(&received.collect());
 }
 
-/// This also checks the content types, a CloudEvent in binary mode, a timestamp from a column, and a tombstone.
+/// This also checks the content types, a CloudEvent in binary mode, a timestamp from a column, and
+/// a tombstone.
 async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "messages");
     rabbit.create_exchange(EXCHANGE, "fanout", /* arguments */ json!({}));
@@ -155,7 +162,8 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
     let publish = format!("CREATE PUBLICATION {} FOR ALL TABLES", database.name());
     database.sql().run(&format!("{tables}; {publish} WITH (publish = 'insert')")).await;
 
-    // Add a catch-all route for the two events of type `Paid` that are inserted below, which match no placement.
+    // Add a catch-all route for the two events of type `Paid` that are inserted below, which match
+    // no placement.
     let mut routes = placement_routes(&json!({"exchange": EXCHANGE}));
     routes.as_array_mut().unwrap().push(json!({
         "exchange": EXCHANGE, "timestamp": {"column": "seconds", "unit": "s"},
@@ -166,7 +174,8 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
-    // The event `binary` has the time 2026-11-30 09:05 UTC. The blank payload of `empty` becomes a tombstone.
+    // The event `binary` has the time 2026-11-30 09:05 UTC. The blank payload of `empty` becomes a
+    // tombstone.
     let events = "INSERT INTO t_json VALUES ('binary', 'a', 'k', 'Paid', '{}', 1796029500);
                   INSERT INTO t_text VALUES ('empty', 'a', 'k', 'Paid', ' ')";
     database.sql().run(&format!("{insert}; {events}")).await;
@@ -216,14 +225,16 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
     );
 }
 
-/// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written` column holds its timestamp. The names
-/// `shard` and `shards` in these tests have nothing to do with sharded relays.
+/// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written`
+/// column holds its timestamp. The names `shard` and `shards` in these tests have nothing to do
+/// with sharded relays.
 const CREATE_OUTBOX_WITH_PARTITION: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text,
       payload text, shard int, written timestamptz)";
 
-/// Routes each event to the partition in its `shard` column. The topic depends on the aggregate type, so the relay does
-/// not request its metadata before the first event, and a test can create it after the relay has started.
+/// Routes each event to the partition in its `shard` column. The topic depends on the aggregate
+/// type, so the relay does not request its metadata before the first event, and a test can create
+/// it after the relay has started.
 fn route_by_partition_column(settings: Settings, topics: &Topics) -> Settings {
     let route = json!([{
         "sink": "events", "topic": topics.name("${aggregate_type}"), "partition": "shard",

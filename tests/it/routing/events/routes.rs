@@ -1,13 +1,16 @@
-//! Tests how routes choose an event's topic, key and headers, and what happens to an event that matches no route.
+//! Tests how routes choose an event's topic, key and headers, and what happens to an event that
+//! matches no route.
 //!
-//! `Fixture::start` creates the tables, and starts a relay with adapted settings. `insert_and_read` runs an insert, expects
-//! the given number of records, and returns them sorted by topic and event ID.
+//! `Fixture::start` creates the tables, and starts a relay with adapted settings. `insert_and_read`
+//! runs an insert, expects the given number of records, and returns them sorted by topic and event
+//! ID.
 //!
-//! `topics.name` adds the test's unique prefix to a topic name, and `topic_suffix` removes it. With `halting`, an unmatched
-//! event halts the relay instead of being parked.
+//! `topics.name` adds the test's unique prefix to a topic name, and `topic_suffix` removes it. With
+//! `halting`, an unmatched event halts the relay instead of being parked.
 //!
-//! The Kafka sink is named `events`, and the default key is the aggregate ID. In a template, `${name}` is a column, `${@name}` is
-//! metadata about the row, and `$$` is a literal `$`. A `regex` must match the whole value.
+//! The Kafka sink is named `events`, and the default key is the aggregate ID. In a template,
+//! `${name}` is a column, `${@name}` is metadata about the row, and `$$` is a literal `$`. A
+//! `regex` must match the whole value.
 
 use serde_json::json;
 
@@ -96,14 +99,16 @@ const INSERT_ORDERS_AND_PAYMENT: &str = "INSERT INTO outbox VALUES (1, 'order', 
 async fn an_unmatched_event_halts_a_relay_that_does_not_park(server: Server) {
     let halting = |settings, topics: &Topics| orders_only(settings, topics).halting();
     let mut fixture = Fixture::start(server, CREATE_OUTBOX, halting).await;
-    // The *witness* is a second slot, from which `commit_end_lsns` later reads the LSN at which each transaction ends.
+    // The *witness* is a second slot, from which `commit_end_lsns` later reads the LSN at which
+    // each transaction ends.
     fixture.database.create_witness_slot().await;
     fixture.database.sql().run(INSERT_ORDERS_AND_PAYMENT).await;
     fixture.relay.wait_state("halted").await;
     let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert!(reason.contains("`2`") && reason.contains("route"), "{reason}");
 
-    // The transaction must stay unconfirmed through the next two standby status updates that the relay sends to PostgreSQL.
+    // The transaction must stay unconfirmed through the next two standby status updates that the
+    // relay sends to PostgreSQL.
     let commit_end = fixture.database.commit_end_lsns().await[0];
     fixture
         .database
@@ -152,7 +157,8 @@ async fn columns_can_supply_the_topic_key_and_headers(server: Server) {
     let headers = [("id", Some("1")), ("trace", Some("abc")), ("version", Some("2"))];
     assert_eq!(headers.map(|(name, _)| (name, first.header(name))), headers);
     assert_eq!(first.headers.len(), headers.len());
-    // Event 3 has a NULL key and NULL headers, and the route removes `eventType`, so only the header `id` remains.
+    // Event 3 has a NULL key and NULL headers, and the route removes `eventType`, so only the
+    // header `id` remains.
     assert_eq!(last.headers.len(), 1);
     assert_eq!(last.key.as_deref(), None);
     // The label `by="drop"` counts the events of routes with `drop: true`, which here is event 2.

@@ -1,8 +1,9 @@
-//! Tests how a value of each PostgreSQL type is encoded as a payload, a key, a header and a JSON member. Streaming,
-//! resending and polling must all produce the same records.
+//! Tests how a value of each PostgreSQL type is encoded as a payload, a key, a header and a JSON
+//! member. Streaming, resending and polling must all produce the same records.
 //!
-//! By default, a record's key is the aggregate ID, and its headers `id` and `eventType` have the row's ID and event type.
-//! `reader.read_count(n)` waits until the topic has `n` records in total, and returns all of them, including those read before.
+//! By default, a record's key is the aggregate ID, and its headers `id` and `eventType` have the
+//! row's ID and event type. `reader.read_count(n)` waits until the topic has `n` records in total,
+//! and returns all of them, including those read before.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,9 @@ const CREATE_TYPES: &str = r#"
     CREATE DOMAIN document AS jsonb; CREATE DOMAIN padded AS char(6); CREATE DOMAIN count AS int;
     CREATE DOMAIN moods AS mood[]; CREATE DOMAIN moment AS timestamptz; CREATE DOMAIN "A Mood" AS mood"#;
 
-/// How a value is encoded in a key, a header or a JSON member. This does not apply when the value is a record's whole
-/// payload, which is always PostgreSQL's text output, or the raw bytes of a `bytea`.
+/// How a value is encoded in a key, a header or a JSON member. This does not apply when the value
+/// is a record's whole payload, which is always PostgreSQL's text output, or the raw bytes of a
+/// `bytea`.
 #[derive(Clone, Copy)]
 enum Encoding {
     /// The value is PostgreSQL's text output, and a string in JSON.
@@ -43,7 +45,8 @@ enum Encoding {
 
 use Encoding::{Bool, Bytes, Json, Number, Padded, Text, Time};
 
-/// Each case has a column type, an SQL expression, PostgreSQL's text output for it, and the expected encoding.
+/// Each case has a column type, an SQL expression, PostgreSQL's text output for it, and the
+/// expected encoding.
 const VALUES: &[(&str, &str, &str, Encoding)] = &[
     ("smallint", "-7", "-7", Number),
     ("bigint", "9223372036854775807", "9223372036854775807", Number),
@@ -123,7 +126,8 @@ const VALUES: &[(&str, &str, &str, Encoding)] = &[
 ];
 
 impl Encoding {
-    /// Returns the bytes expected in a key or header, and the JSON expected in a member, for PostgreSQL's output `text`.
+    /// Returns the bytes expected in a key or header, and the JSON expected in a member, for
+    /// PostgreSQL's output `text`.
     fn encode(self, text: &str) -> (Vec<u8>, String) {
         let quoted = |text: &str| serde_json::to_string(text).unwrap();
         let text_bytes = text.as_bytes().to_vec();
@@ -157,9 +161,10 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     // The table `r` exists only for the `regclass` case.
     sql.run(&format!("{CREATE_TYPES}; CREATE TABLE r ()")).await;
 
-    // Case N has the tables `plain_N` and `member_N`. Each gets one row, with the case's value as its ID, aggregate ID, event
-    // type and payload. The payload of `plain_N` becomes the whole record value, and that of `member_N` becomes a member of a
-    // JSON object. The column `nothing` is always NULL.
+    // Case N has the tables `plain_N` and `member_N`. Each gets one row, with the case's value as
+    // its ID, aggregate ID, event type and payload. The payload of `plain_N` becomes the whole
+    // record value, and that of `member_N` becomes a member of a JSON object. The column
+    // `nothing` is always NULL.
     let mut create = String::new();
     let mut insert = String::new();
     let mut tables = Vec::new();
@@ -244,8 +249,8 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     let resent = by_table(&reader.read_count(count * 2)[count..]);
     assert!(relay.terminate().await.success());
 
-    // `verify` must match each row with its record by ID, whatever the type of that ID. It examines only processed rows, so
-    // first advance the stored progress past all of them.
+    // `verify` must match each row with its record by ID, whatever the type of that ID. It examines
+    // only processed rows, so first advance the stored progress past all of them.
     record_all_rows_as_processed(&database).await;
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete && report["events"] == count, "{report:#}");

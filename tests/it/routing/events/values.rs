@@ -1,8 +1,11 @@
-//! Tests how column values of various types, including NULL, become the key, value and headers of a Kafka record.
+//! Tests how column values of various types, including NULL, become the key, value and headers of a
+//! Kafka record.
 //!
-//! `Fixture::start` creates the given tables, and starts a relay whose settings the closure adapts. `insert_and_read` runs
-//! SQL, waits for the given number of records, and sorts them by topic and ID. A topic's name is the test's own prefix followed by
-//! the aggregate type, which `topic_suffix` returns. A record's key is the aggregate ID, and its headers are `id` and `eventType` by default.
+//! `Fixture::start` creates the given tables, and starts a relay whose settings the closure adapts.
+//! `insert_and_read` runs SQL, waits for the given number of records, and sorts them by topic and
+//! ID. A topic's name is the test's own prefix followed by the aggregate type, which `topic_suffix`
+//! returns. A record's key is the aggregate ID, and its headers are `id` and `eventType` by
+//! default.
 //!
 //! With `halting`, an event that cannot be routed halts the relay instead of being parked.
 
@@ -22,7 +25,8 @@ on_postgres!(
 );
 
 async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: Server) {
-    // Each entry has a table's name, the type of its ID and aggregate ID, and the type of its payload.
+    // Each entry has a table's name, the type of its ID and aggregate ID, and the type of its
+    // payload.
     let types = [
         ("a", "int", "text"),
         ("b", "bigint", "json"),
@@ -127,7 +131,8 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
         |settings, _| settings.halting(),
     )
     .await;
-    // The *witness* is a second slot, from which `commit_end_lsns` later reads the LSN at which each transaction ends.
+    // The *witness* is a second slot, from which `commit_end_lsns` later reads the LSN at which
+    // each transaction ends.
     fixture.database.create_witness_slot().await;
     let insert = "INSERT INTO outbox VALUES (4711, NULL, 'k', 'e', 'v')";
     fixture.database.sql().run(insert).await;
@@ -136,7 +141,8 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     assert_eq!(code, 503);
     assert!(reason.contains("4711") && reason.contains("aggregate_type"), "{reason}");
 
-    // The transaction must stay unconfirmed through the next two standby status updates that the relay sends to PostgreSQL.
+    // The transaction must stay unconfirmed through the next two standby status updates that the
+    // relay sends to PostgreSQL.
     let commit_end = fixture.database.commit_end_lsns().await[0];
     fixture
         .database
@@ -156,7 +162,8 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     assert_eq!(fixture.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
 }
 
-/// The table of `init --create-table` has an `xid` column, and the one of `Database::create_outbox` has none.
+/// The table of `init --create-table` has an `xid` column, and the one of `Database::create_outbox`
+/// has none.
 async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: Server) {
     for is_created_by_init in [true, false] {
         let database = Database::create(server, "tables").await;
@@ -193,8 +200,9 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
     }
 }
 
-/// A route's `converters` imitate Kafka Connect's encodings, which replace a NULL with the column's default if that is a
-/// constant. The default of `millis` is computed, so its NULL stays. The expected values are those of Debezium 3.7.1.
+/// A route's `converters` imitate Kafka Connect's encodings, which replace a NULL with the column's
+/// default if that is a constant. The default of `millis` is computed, so its NULL stays. The
+/// expected values are those of Debezium 3.7.1.
 #[tokio::test(flavor = "multi_thread")]
 async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
     let tables = "CREATE DOMAIN price AS numeric(10,2); CREATE DOMAIN net AS price;
@@ -209,6 +217,7 @@ async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
     let insert = "INSERT INTO outbox VALUES (1, 'order', 'k', 'p', 1.5, 1.5, NULL)";
     let record = fixture.insert_and_read(insert, 1).await.remove(0);
     let headers = ["price", "net", "millis"].map(|name| record.header(name).unwrap_or("null"));
-    // Kafka Connect encodes a decimal as its unscaled value in Base64. `AJY=` is 150, which is 1.5 at scale 2.
+    // Kafka Connect encodes a decimal as its unscaled value in Base64. `AJY=` is 150, which is 1.5
+    // at scale 2.
     assert_eq!(headers, [r#""AJY=""#, r#""AJY=""#, "null"]);
 }

@@ -1,20 +1,23 @@
-//! Defines the cases for the tests of other frameworks' outbox tables. A case has a framework's tables, an event as the
-//! framework writes it, and the Kafka record that the configuration in `docs/frameworks.md` must produce.
+//! Defines the cases for the tests of other frameworks' outbox tables. A case has a framework's
+//! tables, an event as the framework writes it, and the Kafka record that the configuration in
+//! `docs/frameworks.md` must produce.
 
 pub(super) struct Case {
     /// The heading in `docs/frameworks.md`.
     pub(super) section: &'static str,
-    /// The SQL that creates the outbox, and the framework's other tables that `init --example` must not mistake for it.
+    /// The SQL that creates the outbox, and the framework's other tables that `init --example`
+    /// must not mistake for it.
     pub(super) tables: &'static str,
-    /// The SQL that inserts one event, and then updates or deletes it as the framework's own dispatcher would. `$UUID`
-    /// stands for [`UUID`].
+    /// The SQL that inserts one event, and then updates or deletes it as the framework's own
+    /// dispatcher would. `$UUID` stands for [`UUID`].
     pub(super) rows: &'static str,
     pub(super) expected_topic: &'static str,
     pub(super) expected_key: &'static str,
     pub(super) expected_value: &'static str,
     /// The names and values of headers that the record must have. It may have others.
     pub(super) expected_headers: &'static [(&'static str, &'static str)],
-    /// The record's key with the configuration that `init --example` guesses, or `None` if it then has no key.
+    /// The record's key with the configuration that `init --example` guesses, or `None` if it then
+    /// has no key.
     pub(super) guessed_key: Option<&'static str>,
 }
 

@@ -1,10 +1,11 @@
-//! Tests that pgoutbox produces the same Avro records as Debezium, for the cases in `tests/parity/avro`.
+//! Tests that pgoutbox produces the same Avro records as Debezium, for the cases in
+//! `tests/parity/avro`.
 //!
-//! Debezium runs first, and its Apicurio converter registers the schemas. A relay with the imported configuration then
-//! sends the same rows.
+//! Debezium runs first, and its Apicurio converter registers the schemas. A relay with the imported
+//! configuration then sends the same rows.
 //!
-//! A *case* has a connector's settings and its rows. `run_cases` writes the rows, has the given function deliver them, and
-//! returns each case's records and any failure.
+//! A *case* has a connector's settings and its rows. `run_cases` writes the rows, has the given
+//! function deliver them, and returns each case's records and any failure.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use serde_json::{Value, json};
@@ -24,7 +25,8 @@ async fn avro_records_match_those_of_debezium() {
     let files = std::fs::read_dir(cases_directory().join("avro")).unwrap();
     let mut cases: Vec<Case> = files.map(|it| Case::read(&it.unwrap().path())).collect();
 
-    // Each entry has the suffix of a property name after `key.converter` or `value.converter`, and its value.
+    // Each entry has the suffix of a property name after `key.converter` or `value.converter`, and
+    // its value.
     let options = [
         ("", "io.apicurio.registry.utils.converter.AvroConverter"),
         (
@@ -41,7 +43,8 @@ async fn avro_records_match_those_of_debezium() {
         }
     }
 
-    // Run one connector at a time, because concurrent registrations fail in the registry's in-memory database.
+    // Run one connector at a time, because concurrent registrations fail in the registry's
+    // in-memory database.
     let fixture = Fixture::start(Server::Oldest).await;
     let mut debezium = Vec::new();
     for case in cases.chunks(1) {
@@ -58,8 +61,9 @@ async fn avro_records_match_those_of_debezium() {
             case.name
         );
         let [expected, actual] = match &*case.name {
-            // This case expands JSON payloads into Avro records. Debezium registers a schema version for each payload structure, while
-            // pgoutbox encodes with the latest version. The bytes therefore differ, and only the decoded values are compared.
+            // This case expands JSON payloads into Avro records. Debezium registers a schema
+            // version for each payload structure, while pgoutbox encodes with the
+            // latest version. The bytes therefore differ, and only the decoded values are compared.
             "expanded" => [
                 decode_values(&registry, &debezium.records).await,
                 decode_values(&registry, &pgoutbox.records).await,
@@ -74,12 +78,13 @@ async fn avro_records_match_those_of_debezium() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Returns `records` as JSON, with decoded values. It removes what depends on the schema version: the value of the schema ID
-/// header, and the null members of each value.
+/// Returns `records` as JSON, with decoded values. It removes what depends on the schema version:
+/// the value of the schema ID header, and the null members of each value.
 async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord]) -> Value {
     let mut records = json!(records);
     for record in records.as_array_mut().unwrap() {
-        // A header is a pair of a name and a value. `recorded_bytes` decodes a value from its JSON form, which is text or hex.
+        // A header is a pair of a name and a value. `recorded_bytes` decodes a value from its JSON
+        // form, which is text or hex.
         let headers = record["headers"].as_array_mut().unwrap();
         let id_header =
             headers.iter_mut().find(|header| header[0] == "apicurio.value.globalId").unwrap();
@@ -95,7 +100,8 @@ async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord])
     records
 }
 
-/// Fetches a schema from the registry, and inlines every schema that it references, directly or indirectly.
+/// Fetches a schema from the registry, and inlines every schema that it references, directly or
+/// indirectly.
 async fn fetch_schema(registry: &PrivateRegistry, global_id: u64) -> apache_avro::Schema {
     let get_body = async |path: String| {
         let (_status, body) =

@@ -1,11 +1,11 @@
 //! Loads the cases of the Debezium parity tests, and compares pgoutbox's records with Debezium's.
 //!
-//! A case has two files in `tests/parity`. `NAME.yaml` has a connector's settings, its table and rows, and the intended
-//! differences. `NAME.jsonl` is the *recording*: the records that Debezium produced, and its error if it failed.
-//! An `Outcome` holds those two things, for either program.
+//! A case has two files in `tests/parity`. `NAME.yaml` has a connector's settings, its table and
+//! rows, and the intended differences. `NAME.jsonl` is the *recording*: the records that Debezium
+//! produced, and its error if it failed. An `Outcome` holds those two things, for either program.
 //!
-//! A `NormalizedRecord` is a Kafka record without the parts that vary between runs. Its `id` is the number that its event ID
-//! ends with.
+//! A `NormalizedRecord` is a Kafka record without the parts that vary between runs. Its `id` is the
+//! number that its event ID ends with.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,13 +25,15 @@ const CASE_FILTER_VARIABLE: &str = "PGOUTBOX_PARITY";
 pub(super) struct Case {
     #[serde(skip)]
     pub(super) name: String,
-    /// The connector settings that extend or override [`Case::default_connector`]. `None` removes a default.
+    /// The connector settings that extend or override [`Case::default_connector`]. `None` removes
+    /// a default.
     #[serde(default)]
     pub(super) connector: BTreeMap<String, Option<String>>,
     /// The SQL statements that alter the outbox table before the slot is created.
     #[serde(default)]
     pub(super) tables: Vec<String>,
-    /// The SQL statements that write the rows, each in its own transaction. The last one must produce a record.
+    /// The SQL statements that write the rows, each in its own transaction. The last one must
+    /// produce a record.
     pub(super) rows: Vec<String>,
     #[serde(default)]
     differences: Vec<Difference>,
@@ -51,7 +53,8 @@ struct Difference {
     /// The text with which the summary of `pgoutbox import` must announce the difference.
     #[serde(default)]
     reported: Option<String>,
-    /// The IDs of the records whose fields differ as the next field, `ours`, describes. An empty list means all records.
+    /// The IDs of the records whose fields differ as the next field, `ours`, describes. An empty
+    /// list means all records.
     #[serde(default)]
     ids: Vec<u64>,
     /// Maps the name of each record field that differs to the value that pgoutbox sends.
@@ -77,8 +80,8 @@ impl Case {
         cases.filter(|case| selected.is_empty() || selected.contains(&&*case.name)).collect()
     }
 
-    /// Loads the cases that also work in polling mode, with that mode's differences added. Outside the long soak run, it
-    /// returns only three cases that together cover most features.
+    /// Loads the cases that also work in polling mode, with that mode's differences added. Outside
+    /// the long soak run, it returns only three cases that together cover most features.
     pub(super) fn for_polling() -> Vec<Self> {
         let representative = ["article", "typed_headers_schema", "payload_bytea"];
         let mut cases = Self::all();
@@ -109,8 +112,8 @@ impl Case {
         connector
     }
 
-    /// Returns the settings of a typical outbox connector. Its topic names contain the case's name, because all cases
-    /// share one broker.
+    /// Returns the settings of a typical outbox connector. Its topic names contain the case's name,
+    /// because all cases share one broker.
     fn default_connector(&self) -> Value {
         let name = &self.name;
         json!({
@@ -131,8 +134,8 @@ impl Case {
         })
     }
 
-    /// Describes each difference that the `summary` of `pgoutbox import` fails to announce. Records that only pgoutbox sends
-    /// need no announcement.
+    /// Describes each difference that the `summary` of `pgoutbox import` fails to announce. Records
+    /// that only pgoutbox sends need no announcement.
     pub(super) fn unreported_differences(&self, summary: &str) -> Vec<String> {
         // Undo the summary's line wrapping.
         let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -154,7 +157,8 @@ impl Case {
         fs::write(self.recording_path(), lines).unwrap();
     }
 
-    /// Describes each way in which pgoutbox's `actual` outcome deviates from the recording with the differences applied.
+    /// Describes each way in which pgoutbox's `actual` outcome deviates from the recording with the
+    /// differences applied.
     pub(super) fn mismatches(&self, actual: &Outcome) -> Vec<String> {
         let recorded = self.load_recording();
         let (expected, mut mismatches) = self.apply_differences(&recorded.records);
@@ -194,8 +198,9 @@ impl Case {
         mismatches.into_iter().map(|mismatch| format!("{}: {mismatch}", self.name)).collect()
     }
 
-    /// Applies the intended differences to Debezium's `recorded` records. Returns the records that pgoutbox must send, and a
-    /// message for each difference that is obsolete because it changed nothing.
+    /// Applies the intended differences to Debezium's `recorded` records. Returns the records that
+    /// pgoutbox must send, and a message for each difference that is obsolete because it
+    /// changed nothing.
     pub(super) fn apply_differences(
         &self,
         recorded: &[NormalizedRecord],
@@ -203,8 +208,9 @@ impl Case {
         let mut records = recorded.to_vec();
         let mut obsolete = Vec::new();
         for Difference { why, ids, ours, more, less, .. } in &self.differences {
-            // Remove the records that only Debezium sends (`less`), overwrite the differing fields with pgoutbox's values (`ours`), and
-            // add the records that only pgoutbox sends (`more`).
+            // Remove the records that only Debezium sends (`less`), overwrite the differing fields
+            // with pgoutbox's values (`ours`), and add the records that only pgoutbox
+            // sends (`more`).
             let before = records.clone();
             records.retain(|record| !less.contains(&record.id));
             for record in records.iter_mut().filter(|it| ids.is_empty() || ids.contains(&it.id)) {

@@ -1,8 +1,8 @@
-//! Provides the database and the Kafka broker on which the parity tests run Debezium or pgoutbox. Each test case gets
-//! its own schema, publication and slot.
+//! Provides the database and the Kafka broker on which the parity tests run Debezium or pgoutbox.
+//! Each test case gets its own schema, publication and slot.
 //!
-//! A `Case` has the settings of a Debezium connector, and the SQL that writes its rows. The tests compare the records that
-//! the two programs produce from those rows.
+//! A `Case` has the settings of a Debezium connector, and the SQL that writes its rows. The tests
+//! compare the records that the two programs produce from those rows.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +18,8 @@ use crate::support::{
 /// Each running case needs a slot, and the shared server has only 40 for all tests.
 const MAX_CONCURRENT_CASES: usize = 14;
 
-/// Creates the outbox table of Debezium's documentation, and a function `id(n)` that returns a UUID ending in `n`.
+/// Creates the outbox table of Debezium's documentation, and a function `id(n)` that returns a UUID
+/// ending in `n`.
 const CREATE_OUTBOX: &str = "
     CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255), aggregateid varchar(255),
                          type varchar(255), payload jsonb);
@@ -28,7 +29,8 @@ const CREATE_OUTBOX: &str = "
 pub(super) struct Fixture {
     pub(super) database: Database,
     kafka: PrivateKafka,
-    /// The private server without logical replication, if the relays poll. With `None`, they stream from the shared server.
+    /// The private server without logical replication, if the relays poll. With `None`, they
+    /// stream from the shared server.
     polling_server: Option<PrivatePostgres>,
 }
 
@@ -66,9 +68,11 @@ impl Fixture {
         self.kafka.brokers()
     }
 
-    /// Writes the rows of each case, has `runner` deliver them, and returns each case's records and failure.
+    /// Writes the rows of each case, has `runner` deliver them, and returns each case's records and
+    /// failure.
     ///
-    /// `runner` is called with one group of cases at a time. For each of them, it returns an error, or `None` on success.
+    /// `runner` is called with one group of cases at a time. For each of them, it returns an error,
+    /// or `None` on success.
     pub(super) async fn run_cases(
         &self,
         cases: &[Case],
@@ -96,14 +100,16 @@ impl Fixture {
         cases.iter().zip(failures).map(outcome).collect()
     }
 
-    /// Creates the case's schema and publication, and its slot or status column, and then writes its rows.
+    /// Creates the case's schema and publication, and its slot or status column, and then writes
+    /// its rows.
     async fn prepare_case(&self, case: &Case) -> PreparedCase {
         let name = &case.name;
         let slot = self.slot_name(&case.name);
         let sql = self.database.sql();
         sql.run(&format!("CREATE SCHEMA {name}; SET search_path = {name}; {CREATE_OUTBOX}")).await;
         sql.run(&format!("CREATE PUBLICATION {name} FOR TABLE outbox")).await;
-        // `case.tables` has the case's own DDL, and `case.rows` the statements that write its events.
+        // `case.tables` has the case's own DDL, and `case.rows` the statements that write its
+        // events.
         for statement in &case.tables {
             sql.run(statement).await;
         }
@@ -126,7 +132,8 @@ impl Fixture {
         PreparedCase { name: name.clone(), connector, last_statement_start, last_statement_end }
     }
 
-    /// Returns the name of a case's slot. It starts with the database name, because slot names are server-wide.
+    /// Returns the name of a case's slot. It starts with the database name, because slot names are
+    /// server-wide.
     fn slot_name(&self, case: &str) -> String {
         format!("{}_{case}", self.database.name())
     }
@@ -145,16 +152,17 @@ impl Fixture {
     }
 }
 
-/// Starts a private broker. The connectors' topic names have no per-test prefix, so other tests cannot share it.
+/// Starts a private broker. The connectors' topic names have no per-test prefix, so other tests
+/// cannot share it.
 async fn start_kafka() -> PrivateKafka {
     let properties = [("auto.create.topics.enable", "true"), ("num.partitions", "6")];
     let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
     PrivateKafka::start(&KafkaOptions { properties, ..Default::default() }).await
 }
 
-/// Returns the normalized and sorted records of those topics whose names have `case` as a dot-separated part. Heartbeats are
-/// omitted. Normalizing removes the values that differ between runs: Debezium's run ID, and any timestamp at or after
-/// `run_start_ms`.
+/// Returns the normalized and sorted records of those topics whose names have `case` as a
+/// dot-separated part. Heartbeats are omitted. Normalizing removes the values that differ between
+/// runs: Debezium's run ID, and any timestamp at or after `run_start_ms`.
 fn records_of_case(case: &str, records: &[Record], run_start_ms: i64) -> Vec<NormalizedRecord> {
     let matching = records.iter().filter(|record| record.topic.split('.').any(|part| part == case));
     let mut normalized: Vec<NormalizedRecord> =

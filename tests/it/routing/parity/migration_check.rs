@@ -1,8 +1,10 @@
-//! Checks `pgoutbox verify --migration` for the parity tests. It writes Debezium's recorded records to Kafka, and the
-//! command must then count as different exactly those that the case lists as different.
+//! Checks `pgoutbox verify --migration` for the parity tests. It writes Debezium's recorded records
+//! to Kafka, and the command must then count as different exactly those that the case lists as
+//! different.
 //!
-//! A *case* has a connector's settings, its rows, the records that Debezium produced, and pgoutbox's intended differences
-//! from them. It is *prepared* once its rows are committed in the fixture's database.
+//! A *case* has a connector's settings, its rows, the records that Debezium produced, and
+//! pgoutbox's intended differences from them. It is *prepared* once its rows are committed in the
+//! fixture's database.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ use super::fixture::{Fixture, PreparedCase};
 use super::relays::import_connector;
 use crate::admin::verify::verify;
 
-/// Returns one entry per prepared case: what is wrong with the command's report, or `None` if it is correct.
+/// Returns one entry per prepared case: what is wrong with the command's report, or `None` if it is
+/// correct.
 pub(super) async fn check_reports(
     cases: &[Case],
     fixture: &Fixture,
@@ -33,7 +36,8 @@ pub(super) async fn check_reports(
 /// Runs the command for one case, and returns what is wrong with its report, if anything.
 async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -> Option<String> {
     let recorded = case.load_recording().records;
-    // Applying the intended differences to Debezium's records gives the records that pgoutbox must send.
+    // Applying the intended differences to Debezium's records gives the records that pgoutbox must
+    // send.
     let (expected, _obsolete_differences) = case.apply_differences(&recorded);
     let pgoutbox_records: Vec<Value> =
         expected.iter().map(|record| comparable_parts(json!(record))).collect();
@@ -43,8 +47,8 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
     }
     produce(&fixture.brokers(), &debezium_records);
 
-    // Compute how many records the command must report as different. It does not report an event that pgoutbox would not send at
-    // all, so count only the events that both programs send.
+    // Compute how many records the command must report as different. It does not report an event
+    // that pgoutbox would not send at all, so count only the events that both programs send.
     let mut different = 0;
     for record in &debezium_records {
         let is_sent_by_both = pgoutbox_records.iter().any(|other| other["id"] == record["id"]);
@@ -53,24 +57,27 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
         }
     }
 
-    // `pgoutbox import debezium` converts the connector's settings into the configuration with which `verify` runs.
+    // `pgoutbox import debezium` converts the connector's settings into the configuration with
+    // which `verify` runs.
     let settings = import_connector(&prepared.connector, &fixture.brokers(), fixture.source_mode());
     let (_passed, report) = verify(&settings, &["--migration"]);
     let count = |name: &str| usize::try_from(report[name].as_u64().unwrap()).unwrap();
-    // `with_row` counts the examined records whose outbox row exists, and `without_row` those whose row is gone.
+    // `with_row` counts the examined records whose outbox row exists, and `without_row` those whose
+    // row is gone.
     let examined = count("with_row") + count("without_row");
     if count("different") != different || examined != debezium_records.len() {
         return Some(format!("{different} of {} differ, but: {report}", debezium_records.len()));
     }
 
-    // A case without differences must also pass after its rows are deleted. Each case has its outbox in a schema of its own name.
+    // A case without differences must also pass after its rows are deleted. Each case has its
+    // outbox in a schema of its own name.
     fixture.database.sql().run(&format!("TRUNCATE {}.outbox", case.name)).await;
     let (passed, report) = verify(&settings, &["--migration"]);
     (different == 0 && !passed).then(|| format!("without rows: {report}"))
 }
 
-/// Reduces `record` to what the command compares, which excludes the timestamp, Debezium's context headers and the order
-/// of the headers. Each header is a pair of a name and a value.
+/// Reduces `record` to what the command compares, which excludes the timestamp, Debezium's context
+/// headers and the order of the headers. Each header is a pair of a name and a value.
 fn comparable_parts(mut record: Value) -> Value {
     record["timestamp"] = Value::Null;
     let headers = record["headers"].as_array_mut().unwrap();
@@ -103,7 +110,8 @@ fn produce(brokers: &str, records: &[Value]) {
     producer.flush(Duration::from_secs(60)).unwrap();
 }
 
-/// Decodes a recorded key, value or header value, which is a string or `{"hex": "…"}`. Null becomes `None`.
+/// Decodes a recorded key, value or header value, which is a string or `{"hex": "…"}`. Null becomes
+/// `None`.
 pub(super) fn recorded_bytes(recorded: &Value) -> Option<Vec<u8>> {
     let Some(hex) = recorded["hex"].as_str() else { return recorded.as_str().map(Vec::from) };
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();

@@ -1,5 +1,5 @@
-//! Normalizes Kafka records for the Debezium parity tests, which compare them and save them as JSON. Normalizing
-//! removes whatever differs from run to run.
+//! Normalizes Kafka records for the Debezium parity tests, which compare them and save them as
+//! JSON. Normalizing removes whatever differs from run to run.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,13 +13,14 @@ pub(super) struct NormalizedRecord {
     /// The number that the row's ID ends with.
     pub(super) id: u64,
     topic: String,
-    /// This is `None` for a record without a key, because the producer may choose any partition for it.
+    /// This is `None` for a record without a key, because the producer may choose any partition
+    /// for it.
     partition: Option<i32>,
     key: Value,
     value: Value,
     headers: Vec<(String, Value)>,
-    /// Milliseconds since the Unix epoch. A time at or after the start of the test run, such as a commit time, would differ in
-    /// every run, and is replaced with `None`.
+    /// Milliseconds since the Unix epoch. A time at or after the start of the test run, such as a
+    /// commit time, would differ in every run, and is replaced with `None`.
     timestamp: Option<i64>,
 }
 
@@ -32,8 +33,8 @@ pub(super) struct Outcome {
 }
 
 impl NormalizedRecord {
-    /// Normalizes `record`, or returns `None` if it has no event ID, as is the case for a heartbeat. `run_start_ms` is the
-    /// Unix time at which the test run began.
+    /// Normalizes `record`, or returns `None` if it has no event ID, as is the case for a
+    /// heartbeat. `run_start_ms` is the Unix time at which the test run began.
     pub(super) fn new(record: &Record, run_start_ms: i64) -> Option<Self> {
         let headers = record.headers.iter().map(|(name, value)| match name.as_str() {
             // Debezium's run ID differs in every run, so it is replaced with a fixed placeholder.
@@ -51,18 +52,20 @@ impl NormalizedRecord {
         })
     }
 
-    /// Sorts by topic and partition, keeping the order within a partition. Records without a key have no partition, and sort by
-    /// ID.
+    /// Sorts by topic and partition, keeping the order within a partition. Records without a key
+    /// have no partition, and sort by ID.
     pub(super) fn sort(records: &mut [Self]) {
         records.sort_by_key(|record| {
-            // The constant 0 makes the records of a partition compare equal, so the stable sort keeps their order.
+            // The constant 0 makes the records of a partition compare equal, so the stable sort
+            // keeps their order.
             let id = if record.partition.is_none() { record.id } else { 0 };
             (record.topic.clone(), record.partition, id)
         });
     }
 }
 
-/// Returns null for `None`, a string for UTF-8 text without NUL characters, and otherwise `{"hex": "…"}`.
+/// Returns null for `None`, a string for UTF-8 text without NUL characters, and otherwise `{"hex":
+/// "…"}`.
 fn bytes_to_json(bytes: Option<&[u8]>) -> Value {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     bytes.map_or(Value::Null, |bytes| match std::str::from_utf8(bytes) {
@@ -71,7 +74,8 @@ fn bytes_to_json(bytes: Option<&[u8]>) -> Value {
     })
 }
 
-/// Parses the last run of digits in `id`. A Kafka Connect converter may have wrapped the ID in quotes or in JSON.
+/// Parses the last run of digits in `id`. A Kafka Connect converter may have wrapped the ID in
+/// quotes or in JSON.
 fn last_number_in(id: &str) -> Option<u64> {
     let id = id.trim_end_matches(|c: char| !c.is_ascii_digit());
     id.rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

@@ -1,8 +1,9 @@
-//! Runs Debezium and pgoutbox for the parity tests. Each runner delivers the rows that the prepared cases have already
-//! written. It returns one entry per case: the error that stopped delivery, or `None` if all rows were delivered.
+//! Runs Debezium and pgoutbox for the parity tests. Each runner delivers the rows that the prepared
+//! cases have already written. It returns one entry per case: the error that stopped delivery, or
+//! `None` if all rows were delivered.
 //!
-//! A `PreparedCase` has a connector's configuration, and the WAL positions before and after the last SQL statement that wrote
-//! its rows.
+//! A `PreparedCase` has a connector's configuration, and the WAL positions before and after the
+//! last SQL statement that wrote its rows.
 
 use std::fs;
 use std::process::Command;
@@ -21,8 +22,9 @@ pub(super) async fn run_debezium(fixture: &Fixture, cases: &[PreparedCase]) -> V
     let connectors: Vec<&Value> = cases.iter().map(|case| &case.connector).collect();
     let connect = KafkaConnect::start(&fixture.brokers(), &connectors).await;
     let mut failures = Vec::new();
-    // Debezium's offset is the LSN of the last row that it sent. Only a row of the case's last statement can be at or after
-    // `last_statement_start`, so a connector is done once its offset has reached that position.
+    // Debezium's offset is the LSN of the last row that it sent. Only a row of the case's last
+    // statement can be at or after `last_statement_start`, so a connector is done once its
+    // offset has reached that position.
     for case in cases {
         failures
             .push(connect.wait_until_sent_or_failed(&case.name, case.last_statement_start).await);
@@ -30,7 +32,8 @@ pub(super) async fn run_debezium(fixture: &Fixture, cases: &[PreparedCase]) -> V
     failures
 }
 
-/// Runs one relay per case concurrently, each with the configuration that `pgoutbox import` derives from its connector.
+/// Runs one relay per case concurrently, each with the configuration that `pgoutbox import` derives
+/// from its connector.
 pub(super) async fn run_pgoutbox(fixture: &Fixture, cases: &[PreparedCase]) -> Vec<Option<String>> {
     let spawn_relay = |case: &PreparedCase| {
         let connector = case.connector.clone();
@@ -52,10 +55,12 @@ pub(super) async fn run_pgoutbox(fixture: &Fixture, cases: &[PreparedCase]) -> V
     failures
 }
 
-/// Runs a relay until it has delivered all rows, whose WAL ends at `end`. If it cannot deliver one, this returns the reason.
+/// Runs a relay until it has delivered all rows, whose WAL ends at `end`. If it cannot deliver one,
+/// this returns the reason.
 async fn run_relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String> {
     {
-        // The first `init` creates the objects that all relays share, and concurrent runs would conflict.
+        // The first `init` creates the objects that all relays share, and concurrent runs would
+        // conflict.
         static INIT_LOCK: Mutex<()> = Mutex::new(());
         let _guard = INIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         Relay::init(settings, admin_url);
@@ -63,15 +68,16 @@ async fn run_relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<Str
     let mut relay = Relay::start(settings);
 
     let confirmed = |status: &Value| status["confirmed"].as_str()?.parse::<Lsn>().ok();
-    // A polling relay's position is a counter and not an LSN, so use its count of unprocessed rows instead.
+    // A polling relay's position is a counter and not an LSN, so use its count of unprocessed rows
+    // instead.
     let is_caught_up = |status: &Value| match status["monitor"]["unsent_events"].as_u64() {
         Some(unprocessed) => unprocessed == 0 && status["state"] == "streaming",
         None => confirmed(status).is_some_and(|lsn| lsn >= end),
     };
     let status = relay
         .wait_status("the last row to be confirmed", |status| {
-            // Parked events are confirmed too, so also wait until none is left. On a slow machine, events can be parked temporarily
-            // while the broker creates their topic.
+            // Parked events are confirmed too, so also wait until none is left. On a slow machine,
+            // events can be parked temporarily while the broker creates their topic.
             let is_delivered = is_caught_up(status) && status["parked"]["events"] == 0;
             is_delivered || delivery_failure(status).is_some()
         })
@@ -82,8 +88,8 @@ async fn run_relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<Str
     delivery_failure(&status)
 }
 
-/// Returns the reason for which the relay has halted or parked an event, according to its `/status` document. Parking
-/// counts as a failure because a Debezium connector stops at such an event.
+/// Returns the reason for which the relay has halted or parked an event, according to its `/status`
+/// document. Parking counts as a failure because a Debezium connector stops at such an event.
 fn delivery_failure(status: &Value) -> Option<String> {
     if status["state"] == "halted" {
         return Some(status["reason"].to_string());
@@ -91,7 +97,8 @@ fn delivery_failure(status: &Value) -> Option<String> {
 
     // `obstacles` lists the causes for which events are held or parked, oldest first.
     let parking_cause = &status["parked"]["obstacles"][0];
-    // This error is temporary, because the broker may take a moment to create a topic automatically.
+    // This error is temporary, because the broker may take a moment to create a topic
+    // automatically.
     if parking_cause["code"] == "UNKNOWN_TOPIC_OR_PART" {
         return None;
     }
@@ -99,8 +106,9 @@ fn delivery_failure(status: &Value) -> Option<String> {
     reason.is_string().then(|| reason.to_string())
 }
 
-/// Converts `connector` with `pgoutbox import debezium`. It then fills in the brokers and the source `mode`, which a
-/// connector does not specify, and the password, which the import does not copy.
+/// Converts `connector` with `pgoutbox import debezium`. It then fills in the brokers and the
+/// source `mode`, which a connector does not specify, and the password, which the import does not
+/// copy.
 pub(super) fn import_connector(connector: &Value, brokers: &str, mode: &str) -> Settings {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("connector.json");

@@ -1,13 +1,17 @@
-//! Tests the alerts about events that Kafka rejects, and about topics that are deleted and recreated.
+//! Tests the alerts about events that Kafka rejects, and about topics that are deleted and
+//! recreated.
 //!
-//! [`AlertWatcher`] is an Alertmanager that receives the relay's alerts. A rule is given as a metric's name and the options
-//! that override its defaults. With `halting`, a rejected event halts the relay instead of being parked.
+//! [`AlertWatcher`] is an Alertmanager that receives the relay's alerts. A rule is given as a
+//! metric's name and the options that override its defaults. With `halting`, a rejected event halts
+//! the relay instead of being parked.
 //!
-//! `topics.create` takes a name, the numbers of partitions and replicas, and the topic's settings. `database.insert` takes an aggregate
-//! type, which selects the topic, an aggregate ID and an event number. `with_short_waits` shortens the relay's backoff.
+//! `topics.create` takes a name, the numbers of partitions and replicas, and the topic's settings.
+//! `database.insert` takes an aggregate type, which selects the topic, an aggregate ID and an event
+//! number. `with_short_waits` shortens the relay's backoff.
 //!
-//! `watcher.wait_for_alert` waits for an alert whose annotations contain the given texts. `rule_with_short_delays` makes a
-//! rule fire and clear after 300 ms. `code_spans` returns the parts of a text that are between backticks.
+//! `watcher.wait_for_alert` waits for an alert whose annotations contain the given texts.
+//! `rule_with_short_delays` makes a rule fire and clear after 300 ms. `code_spans` returns the
+//! parts of a text that are between backticks.
 
 use serde_json::{Value, json};
 
@@ -55,13 +59,14 @@ async fn the_halt_alert_names_the_event_and_the_fix(server: Server) {
     watcher.wait_until_resolved("PgoutboxHalted").await;
 }
 
-/// The topic rejects every event as too large. One event is parked first, then the parking limit is reached, and then the
-/// window fills. This test reads the alerts from `/status`.
+/// The topic rejects every event as too large. One event is parked first, then the parking limit is
+/// reached, and then the window fills. This test reads the alerts from `/status`.
 async fn parking_alerts_fire_until_the_events_are_delivered(server: Server) {
     let database = create_outbox_database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "100")]).await;
-    // These rules raise `PgoutboxParkingFull` and `PgoutboxWindowFull`. `PgoutboxParked` is a default alert.
+    // These rules raise `PgoutboxParkingFull` and `PgoutboxWindowFull`. `PgoutboxParked` is a
+    // default alert.
     let rules = [
         rule_with_short_delays("parked_share", &json!({"above": 0.5})),
         rule_with_short_delays("window_full", &json!({})),
@@ -134,8 +139,9 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
         relay.wait_status("the new event", |it| it["sinks"][0]["delivered"] == 9).await;
         assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));
 
-        // The new topic's offsets start at 0 again, so the offset in the receipt of event 1 now holds event 9. `trace` must say so,
-        // and must not print the headers of that unrelated record.
+        // The new topic's offsets start at 0 again, so the offset in the receipt of event 1 now
+        // holds event 9. `trace` must say so, and must not print the headers of that
+        // unrelated record.
         let traced = output("trace", &[&database.event_id(1).await, "--record"]);
         assert!(traced.contains("another event") && !traced.contains("header"), "{traced}");
         let report = wait_until("the missing events", async || {

@@ -1,11 +1,13 @@
-//! Tests the alerts that fire when RabbitMQ rejects events, blocks its publishers or is unreachable.
+//! Tests the alerts that fire when RabbitMQ rejects events, blocks its publishers or is
+//! unreachable.
 //!
-//! An `AlertWatcher` reads the alerts from an Alertmanager. A rule is a metric's name and the options that override its
-//! defaults. The relay's RabbitMQ sink is named `tasks`.
+//! An `AlertWatcher` reads the alerts from an Alertmanager. A rule is a metric's name and the
+//! options that override its defaults. The relay's RabbitMQ sink is named `tasks`.
 //!
-//! `configure_alerts` also gives every alert the label `team: shop`, and `wait_for_alert` waits for an alert whose
-//! annotations contain the given texts. `database.insert` takes an aggregate type, which is the routing key, an aggregate ID
-//! and an event number. The relay's slot and role have the name of the database.
+//! `configure_alerts` also gives every alert the label `team: shop`, and `wait_for_alert` waits for
+//! an alert whose annotations contain the given texts. `database.insert` takes an aggregate type,
+//! which is the routing key, an aggregate ID and an event number. The relay's slot and role have
+//! the name of the database.
 
 use serde_json::json;
 
@@ -16,7 +18,8 @@ use crate::support::{
 
 on_rabbitmq!(backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events);
 
-/// A policy makes the queue reject every event. All alerts must name that cause, and resolve when the policy is deleted.
+/// A policy makes the queue reject every event. All alerts must name that cause, and resolve when
+/// the policy is deleted.
 async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(version: RabbitVersion) {
     let watcher = AlertWatcher::new().await;
     let rules = [
@@ -35,13 +38,14 @@ async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(versi
     for n in 0..20 {
         fixture.database.insert("order", "a", n).await;
     }
-    // Write about 25 MB of WAL to cross the lag threshold of 16 MiB. With a lower threshold, the WAL that other tests write on
-    // the shared server could fire the alert.
+    // Write about 25 MB of WAL to cross the lag threshold of 16 MiB. With a lower threshold, the
+    // WAL that other tests write on the shared server could fire the alert.
     let fill = "CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 25000)";
     fixture.database.sql().run(fill).await;
 
     let cause = format!("exchange `{EXCHANGE}`");
-    // These are the alerts of `rules`, in order. `PgoutboxPublishErrors`, the alert of `failures_per_minute`, is checked separately.
+    // These are the alerts of `rules`, in order. `PgoutboxPublishErrors`, the alert of
+    // `failures_per_minute`, is checked separately.
     let names = [
         "PgoutboxBacklog",
         "PgoutboxSlotLagSeconds",
@@ -114,7 +118,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates an outbox and the queue `order`, and runs `init` for a relay that sends the alerts of `rules` to `watcher`.
+    /// Creates an outbox and the queue `order`, and runs `init` for a relay that sends the alerts
+    /// of `rules` to `watcher`.
     async fn new(
         watcher: &AlertWatcher,
         rabbit: Rabbit,
@@ -126,7 +131,8 @@ impl Fixture {
         rabbit.create_exchange(EXCHANGE, "direct", /* arguments */ json!({}));
         rabbit.create_queue("order", QueueKind::Classic, /* arguments */ json!({}));
         rabbit.bind(EXCHANGE, /* queue */ "order", /* routing key */ "order");
-        // `halting` keeps the relay from parking rejected events, so they hold the confirmed position back.
+        // `halting` keeps the relay from parking rejected events, so they hold the confirmed
+        // position back.
         let settings =
             watcher.configure_alerts(Settings::rabbit(&database, &rabbit).halting(), rules);
         Relay::init(&settings, &database.admin_url());

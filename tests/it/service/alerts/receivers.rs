@@ -1,8 +1,10 @@
-//! Tests the delivery of alerts to their receivers, Alertmanager and a webhook: repetition, resolution, retries, TLS and
-//! the redaction of secrets. It also tests the commands `alerts test` and `alerts list`.
+//! Tests the delivery of alerts to their receivers, Alertmanager and a webhook: repetition,
+//! resolution, retries, TLS and the redaction of secrets. It also tests the commands `alerts test`
+//! and `alerts list`.
 //!
-//! `watcher.wait_for_alert` waits until Alertmanager has an alert whose annotations contain the given texts.
-//! `Relay::start_with` takes the settings, extra command-line arguments and environment variables.
+//! `watcher.wait_for_alert` waits until Alertmanager has an alert whose annotations contain the
+//! given texts. `Relay::start_with` takes the settings, extra command-line arguments and
+//! environment variables.
 
 use serde_json::{Value, json};
 
@@ -67,8 +69,8 @@ async fn an_alert_survives_a_reload_until_its_rule_is_removed() {
     fixture.watcher.wait_until_resolved("SomebodyReads").await;
 }
 
-/// A receiver that is unavailable or returns errors affects neither the other receivers nor the relay. The relay retries,
-/// and sends the current alerts once the receiver has recovered.
+/// A receiver that is unavailable or returns errors affects neither the other receivers nor the
+/// relay. The relay retries, and sends the current alerts once the receiver has recovered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_receiver_is_retried() {
     let mut fixture = Fixture::new().await;
@@ -95,8 +97,8 @@ async fn a_failing_receiver_is_retried() {
     assert_eq!(lines, 2, "a line for each receiver: {}", relay.log());
 }
 
-/// The path, query, user, password and token of a receiver are sent to it, but appear in no log, response or command
-/// output. Every secret in this test contains `hush`.
+/// The path, query, user, password and token of a receiver are sent to it, but appear in no log,
+/// response or command output. Every secret in this test contains `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_of_a_receiver_are_sent_and_never_shown() {
     let fixture = Fixture::new().await;
@@ -205,12 +207,14 @@ async fn alerts_list_shows_the_state_of_each_rule() {
     assert!(firing.iter().any(is_gap), "{status}");
 }
 
-/// Runs `pgoutbox alerts`. The first of `arguments` is its subcommand, which the `-c FILE` option must follow.
+/// Runs `pgoutbox alerts`. The first of `arguments` is its subcommand, which the `-c FILE` option
+/// must follow.
 fn run_alerts_command(settings: &Settings, arguments: &[&str]) -> std::process::Output {
     Relay::subcommand(settings, "alerts", arguments)
 }
 
-/// An initialized outbox, and the settings of a relay that sends its alerts to both an Alertmanager and a webhook.
+/// An initialized outbox, and the settings of a relay that sends its alerts to both an Alertmanager
+/// and a webhook.
 struct Fixture {
     /// The test's own Alertmanager, with methods that wait for alerts to fire and resolve there.
     watcher: AlertWatcher,
@@ -220,14 +224,15 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the fixture. The tests use the alert `PgoutboxPublicationGap`, because it can fire without any events.
+    /// Creates the fixture. The tests use the alert `PgoutboxPublicationGap`, because it can fire
+    /// without any events.
     async fn new() -> Self {
         let watcher = AlertWatcher::new().await;
         let webhook = Webhook::start().await;
         let database = Database::create(Server::Newest, "alerts").await;
         database.create_outbox().await;
-        // This enables the default rule for the metric `publication_gap` with delays of 300 ms, and repeats firing alerts every
-        // second.
+        // This enables the default rule for the metric `publication_gap` with delays of 300 ms, and
+        // repeats firing alerts every second.
         let settings = watcher
             .configure_alerts(Settings::stdout(&database), &[("publication_gap", json!({}))]);
         let settings =
@@ -247,7 +252,8 @@ impl Fixture {
         self.database.sql().run(&alter).await;
     }
 
-    /// Returns every notification of the alert `name` that the webhook has received with `status`: `firing` or `resolved`.
+    /// Returns every notification of the alert `name` that the webhook has received with `status`:
+    /// `firing` or `resolved`.
     fn webhook_notifications(&self, status: &str, name: &str) -> Vec<Value> {
         let requests = self.webhook.requests();
         let alerts = requests.iter().flat_map(|request| request.body["alerts"].as_array().unwrap());

@@ -1,11 +1,13 @@
-//! Tests the alerts about the replication slot, the WAL that it retains, the publication and the PostgreSQL server.
+//! Tests the alerts about the replication slot, the WAL that it retains, the publication and the
+//! PostgreSQL server.
 //!
-//! An `AlertWatcher` runs an Alertmanager, and waits for an alert with a given name and words in its annotations. A rule
-//! is a metric's name and the options that override its defaults. The relay's slot, publication and role all have the
-//! name of the test's database.
+//! An `AlertWatcher` runs an Alertmanager, and waits for an alert with a given name and words in
+//! its annotations. A rule is a metric's name and the options that override its defaults. The
+//! relay's slot, publication and role all have the name of the test's database.
 //!
-//! Unless a rule has a `name`, its alert keeps the name of the built-in rule that it overrides, such as `PgoutboxSlotInactive` for
-//! `slot_active`. The values of `slot_wal_status` ascend from `reserved` through `extended` and `unreserved` to `lost`.
+//! Unless a rule has a `name`, its alert keeps the name of the built-in rule that it overrides,
+//! such as `PgoutboxSlotInactive` for `slot_active`. The values of `slot_wal_status` ascend from
+//! `reserved` through `extended` and `unreserved` to `lost`.
 
 use std::process::Stdio;
 
@@ -105,7 +107,8 @@ async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
     watcher.wait_until_resolved("PgoutboxNoRelayActive").await;
 }
 
-/// An open transaction makes the slot retain more and more WAL. The alerts must name it before the slot is lost.
+/// An open transaction makes the slot retain more and more WAL. The alerts must name it before the
+/// slot is lost.
 async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     let limits =
         [("max_wal_size", "32MB"), ("min_wal_size", "32MB"), ("max_slot_wal_keep_size", "2GB")];
@@ -114,9 +117,10 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     // The second argument only becomes a part of the database's name.
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
-    // The thresholds are easy to cross. About 100 MB of retained WAL leaves less than 1950 MiB of the 2 GB limit, and almost any
-    // growth forecasts an exhaustion within 998 hours. That forecast has two rules: the warning raises `PgoutboxSlotExhaustion`, and
-    // the critical rule raises `PgoutboxSlotExhaustionImminent`.
+    // The thresholds are easy to cross. About 100 MB of retained WAL leaves less than 1950 MiB of
+    // the 2 GB limit, and almost any growth forecasts an exhaustion within 998 hours. That
+    // forecast has two rules: the warning raises `PgoutboxSlotExhaustion`, and the critical
+    // rule raises `PgoutboxSlotExhaustionImminent`.
     let rules = [
         ("slot_wal_status", json!({"above": "reserved"})),
         ("slot_safe_wal_bytes", json!({"below": "1950MiB", "name": "RoomForWal"})),
@@ -128,7 +132,8 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     let _relay = Relay::streaming(&settings).await;
 
     let transaction = OpenTransaction::begin(&database).await;
-    // Exceed `max_wal_size` at once. Afterwards the WAL grows only slowly, so that the slot is not invalidated.
+    // Exceed `max_wal_size` at once. Afterwards the WAL grows only slowly, so that the slot is not
+    // invalidated.
     transaction.write_wal_megabytes(150).await;
     database.sql().run("CHECKPOINT").await;
     let exhaustion_alerts =
@@ -175,7 +180,8 @@ async fn unlimited_wal_and_a_disk_that_it_fills_raise_alerts(server: Server) {
     let watcher = AlertWatcher::new().await;
     let database = Database::create_on(&postgres.cluster(), "disk").await;
     database.create_outbox().await;
-    // Almost any growth forecasts a full disk within 998 hours, so both the warning and the critical (`Imminent`) alert fire.
+    // Almost any growth forecasts a full disk within 998 hours, so both the warning and the
+    // critical (`Imminent`) alert fire.
     let rules = [
         ("slot_unlimited_wal_bytes", json!({"above": "16MiB"})),
         ("slot_seconds_to_full_disk", json!({"below": "999h"})),
@@ -228,8 +234,9 @@ impl<'a> OpenTransaction<'a> {
         self.database.sql().run(&insert).await;
     }
 
-    /// Waits until the alert `name` fires and names this transaction. It keeps writing a little WAL, because the alerts that
-    /// forecast an exhaustion fire only while the retained WAL grows.
+    /// Waits until the alert `name` fires and names this transaction. It keeps writing a little
+    /// WAL, because the alerts that forecast an exhaustion fire only while the retained WAL
+    /// grows.
     async fn wait_until_named_in_alert(&self, watcher: &AlertWatcher, name: &str) {
         let insert = "INSERT INTO filler SELECT repeat('x', 1000) FROM generate_series(1, 100)";
         let words = self.description();
@@ -245,7 +252,8 @@ impl<'a> OpenTransaction<'a> {
         self.sql.run("COMMIT").await;
     }
 
-    /// Runs checkpoints until the alert `name` resolves. They let the slot advance and remove its old WAL.
+    /// Runs checkpoints until the alert `name` resolves. They let the slot advance and remove its
+    /// old WAL.
     async fn checkpoint_until_resolved(&self, watcher: &AlertWatcher, name: &str) {
         wait_until(&format!("the end of {name}"), async || {
             self.database.sql().run("CHECKPOINT").await;
@@ -254,10 +262,12 @@ impl<'a> OpenTransaction<'a> {
         .await;
     }
 
-    /// Waits until the alert `name` resolves. It runs no checkpoint, because that would invalidate the slot.
+    /// Waits until the alert `name` resolves. It runs no checkpoint, because that would invalidate
+    /// the slot.
     async fn wait_until_resolved_without_checkpoint(&self, watcher: &AlertWatcher, name: &str) {
         wait_until(&format!("the end of {name}"), async || {
-            // While WAL is being written, the server logs its running transactions every 15 s, which lets the slot advance.
+            // While WAL is being written, the server logs its running transactions every 15 s,
+            // which lets the slot advance.
             self.database.sql().run("INSERT INTO filler VALUES ('more')").await;
             watcher.firing_alert(name).await.is_none().then_some(())
         })
@@ -269,7 +279,8 @@ async fn a_synchronous_walsender_raises_an_alert(server: Server) {
     let names = [("synchronous_standby_names", "*")];
     let postgres = PrivatePostgres::start(server, &names).await;
     let mut database = {
-        // Turn synchronous replication off during the setup, because every commit would wait for a standby.
+        // Turn synchronous replication off during the setup, because every commit would wait for a
+        // standby.
         let admin = postgres.cluster().connect("postgres").await;
         admin.alter_system("synchronous_standby_names", "").await;
         Database::create_on(&postgres.cluster(), "sync").await
@@ -288,8 +299,8 @@ async fn a_synchronous_walsender_raises_an_alert(server: Server) {
     watcher.wait_until_resolved("PgoutboxSynchronousWalsender").await;
 }
 
-/// Since PostgreSQL 17, a failover slot is not decoded past what the synchronized standbys have received. If one of them
-/// is missing, events wait although the relay and the broker are healthy.
+/// Since PostgreSQL 17, a failover slot is not decoded past what the synchronized standbys have
+/// received. If one of them is missing, events wait although the relay and the broker are healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alert_names_a_missing_standby_as_the_cause() {
     let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
@@ -330,8 +341,8 @@ async fn create_outbox_database(server: Server) -> Database {
     database
 }
 
-/// Runs `init`, and returns the settings of a relay that sends the alerts of `rules` to `watcher`. It delivers to standard
-/// output, because these tests need no broker.
+/// Runs `init`, and returns the settings of a relay that sends the alerts of `rules` to `watcher`.
+/// It delivers to standard output, because these tests need no broker.
 async fn init_with_alert_rules(
     watcher: &AlertWatcher,
     database: &Database,

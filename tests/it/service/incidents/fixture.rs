@@ -1,5 +1,6 @@
-//! Provides the fixture of the incident tests: a relay that delivers to Kafka and RabbitMQ through proxies, with methods
-//! that cause and resolve each [`Incident`]. A proxy's `close` makes its broker unreachable, until `listen` is called.
+//! Provides the fixture of the incident tests: a relay that delivers to Kafka and RabbitMQ through
+//! proxies, with methods that cause and resolve each [`Incident`]. A proxy's `close` makes its
+//! broker unreachable, until `listen` is called.
 
 use serde_json::json;
 
@@ -9,8 +10,8 @@ use crate::support::{
     Settings, Topics, kafka_brokers,
 };
 
-/// The metrics of the alerts that the incidents raise. By default, these alerts take up to two minutes to fire, so the
-/// fixture shortens their delays.
+/// The metrics of the alerts that the incidents raise. By default, these alerts take up to two
+/// minutes to fire, so the fixture shortens their delays.
 const ALERT_METRICS: [&str; 8] = [
     "sinks_disconnected",
     "manual_table_gaps",
@@ -41,7 +42,8 @@ impl Fixture {
             PrivatePostgres::start(Server::Newest, &[("max_slot_wal_keep_size", "1024")]).await;
         let database = Database::create_on(&server.cluster(), "incident").await;
         database.create_outbox().await;
-        // The gap test omits the columns that order the rows. The relay then cannot backfill, and waits for an operator.
+        // The gap test omits the columns that order the rows. The relay then cannot backfill, and
+        // waits for an operator.
         if !incidents.contains(&Incident::Gap) {
             database.sql().run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()").await;
         }
@@ -60,7 +62,8 @@ impl Fixture {
         let mut rules = ALERT_METRICS
             .map(|metric| json!({metric: {"for": "1s", "clear_after": "0s"}}))
             .to_vec();
-        // `slot_wal_status` has two default rules. The entry above overrides the warning, and this entry the critical rule.
+        // `slot_wal_status` has two default rules. The entry above overrides the warning, and this
+        // entry the critical rule.
         rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
         let has_shards = incidents.contains(&Incident::StoppedShard);
         let settings = Settings::new(&database, &topics)
@@ -82,8 +85,9 @@ impl Fixture {
             // This shortens the relay's backoff, and the time until it parks held events.
             .with_short_waits();
 
-        // `init --existing send` makes the relay backfill the rows that exist by then. At 25 events per second, 4,000 rows would take
-        // 160 s, so the backfill keeps running until `resolve` reloads the settings without that limit.
+        // `init --existing send` makes the relay backfill the rows that exist by then. At 25 events
+        // per second, 4,000 rows would take 160 s, so the backfill keeps running until
+        // `resolve` reloads the settings without that limit.
         let mut initial_settings = settings.clone();
         if incidents.contains(&Incident::Backfill) {
             database.sql().run(&insert_sql("order", 4000)).await;
@@ -183,8 +187,8 @@ impl Fixture {
     }
 }
 
-/// Returns a statement that inserts `rows` events, each with its own key. Their payload is "private", a word that the tests search for
-/// to check that the web UI shows no payload.
+/// Returns a statement that inserts `rows` events, each with its own key. Their payload is
+/// "private", a word that the tests search for to check that the web UI shows no payload.
 fn insert_sql(aggregate_type: &str, rows: u32) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT '{aggregate_type}', n, 'Created', '\"private\"' FROM generate_series(1, {rows}) n"

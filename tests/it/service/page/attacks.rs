@@ -1,8 +1,9 @@
-//! Tests that the HTTP endpoint rejects requests from other websites, and requests without the configured token, so
-//! that they can neither read nor change anything.
+//! Tests that the HTTP endpoint rejects requests from other websites, and requests without the
+//! configured token, so that they can neither read nor change anything.
 //!
-//! `set_up_outbox` configures a relay that has no route for invoices. `database.insert` takes an aggregate type, a key and an
-//! event number. `parked_numbers` returns the numbers of the events in `pgoutbox.parked` that have the given state.
+//! `set_up_outbox` configures a relay that has no route for invoices. `database.insert` takes an
+//! aggregate type, a key and an event number. `parked_numbers` returns the numbers of the events in
+//! `pgoutbox.parked` that have the given state.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -15,7 +16,8 @@ const LOCAL_HOST: &str = "Host: localhost";
 /// A body for `POST /parked` that skips every parked event.
 const SKIP_ALL: &str = r#"{"skip": {"filter": {"all": true}, "reason": "mine", "by": ""}}"#;
 
-/// Sends a raw HTTP request to the relay, and returns the whole response, including its status line and headers.
+/// Sends a raw HTTP request to the relay, and returns the whole response, including its status line
+/// and headers.
 async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", settings.http_port())).await.unwrap();
     let headers = headers.join("\r\n");
@@ -33,14 +35,17 @@ async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body
 async fn cross_site_requests_can_neither_read_nor_change_anything() {
     let (database, settings) = set_up_outbox("attacks").await;
     let _relay = Relay::streaming(&settings).await;
-    // No route matches an invoice, so this event, number 1, is parked. It must still be parked at the end.
+    // No route matches an invoice, so this event, number 1, is parked. It must still be parked at
+    // the end.
     database.insert("invoice", "a", 1).await;
     database.wait_parked([1]).await;
 
-    // In DNS rebinding, an attacker points their own domain at this machine, so the browser sees a same-origin request.
+    // In DNS rebinding, an attacker points their own domain at this machine, so the browser sees a
+    // same-origin request.
     let rebound_host = "Host: evil.example:7432";
     let foreign_origin = "Origin: http://evil.example";
-    // A label names the means by which another website could make a browser send the request. The last request is legitimate.
+    // A label names the means by which another website could make a browser send the request. The
+    // last request is legitimate.
     for (label, method_and_path, headers, body, expected_status) in [
         ("DNS rebinding", "GET /page.json", &[rebound_host][..], "", 403),
         ("DNS rebinding", "POST /parked", &[rebound_host, JSON_CONTENT_TYPE], SKIP_ALL, 403),
@@ -68,7 +73,8 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
             "{}",
             403,
         ),
-        // This is a CORS preflight request, with which a browser asks whether it may send a cross-origin request.
+        // This is a CORS preflight request, with which a browser asks whether it may send a
+        // cross-origin request.
         ("whether it may", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
         ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[LOCAL_HOST], "", 404),
         ("the page itself", "GET /page.json", &[LOCAL_HOST], "", 200),
@@ -78,7 +84,8 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
             response.starts_with(&format!("HTTP/1.1 {expected_status}")),
             "{label}: {method_and_path}: {response}"
         );
-        // No response may set a cookie or allow cross-origin access, and each must forbid framing and content type sniffing.
+        // No response may set a cookie or allow cross-origin access, and each must forbid framing
+        // and content type sniffing.
         let response = response.to_lowercase();
         assert!(
             !response.contains("set-cookie") && !response.contains("access-control"),
@@ -111,7 +118,8 @@ async fn a_page_of_another_site_triggers_no_action() {
         ("reload", "{}"),
         ("parked", SKIP_ALL),
     ] {
-        // The browser withholds a `cors` request, which the relay does not permit. It sends a `no-cors` one, and hides the response.
+        // The browser withholds a `cors` request, which the relay does not permit. It sends a
+        // `no-cors` one, and hides the response.
         let post_in_both_modes = format!(
             "Promise.allSettled(['cors', 'no-cors'].map((mode) => fetch('{relay_url}{path}',
                {{mode, method: 'POST', headers: {{'Content-Type': 'application/json'}}, body: '{body}'}})))
@@ -140,7 +148,8 @@ async fn serve_other_site() -> String {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
-                // Respond once the request begins, and then read the rest, because unread data would reset the connection.
+                // Respond once the request begins, and then read the rest, because unread data
+                // would reset the connection.
                 stream.read_u8().await?;
                 stream.write_all(RESPONSE).await?;
                 stream.read_to_end(&mut Vec::new()).await
@@ -150,7 +159,8 @@ async fn serve_other_site() -> String {
     url
 }
 
-/// If `http.token` is set, even reading requires it. The user enters it once, and it then also authorizes changes.
+/// If `http.token` is set, even reading requires it. The user enters it once, and it then also
+/// authorizes changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_configured_token_is_required_to_view_the_page() {
     let (database, settings) = set_up_outbox("token").await;

@@ -1,12 +1,14 @@
 //! Tests the web UI's list of tables that have a gap.
 //!
-//! The relay has no real gap. The test adds fake ones to the JSON that the page fetches, in which `tone` selects a gap's
-//! color. `browser.wait_for` waits until the element with a CSS selector contains all the given texts.
+//! The relay has no real gap. The test adds fake ones to the JSON that the page fetches, in which
+//! `tone` selects a gap's color. `browser.wait_for` waits until the element with a CSS selector
+//! contains all the given texts.
 
 use super::*;
 
-/// A script that wraps the page's `fetch` to add fake gaps to the relay's responses. One table name has HTML that must be
-/// escaped. The final `true` gives the script a result that can be returned as JSON.
+/// A script that wraps the page's `fetch` to add fake gaps to the relay's responses. One table name
+/// has HTML that must be escaped. The final `true` gives the script a result that can be returned
+/// as JSON.
 const INJECT_GAPS_SCRIPT: &str = "
 window.realFetch = fetch;
 window.fetch = async (...request) => Response.json({

@@ -1,4 +1,5 @@
-//! Takes the README's screenshots of the web UI and of `pgoutbox status` from a running relay. `make pictures` runs it.
+//! Takes the README's screenshots of the web UI and of `pgoutbox status` from a running relay.
+//! `make pictures` runs it.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +19,8 @@ use crate::support::{
 const WARM_UP_MINUTES: u64 = 3;
 const SCREENSHOT_WIDTH_PIXELS: u32 = 1000;
 
-/// Inserts between 1 and 13 plausible order and payment events. `n * 37 % 500` only makes the order numbers look random.
+/// Inserts between 1 and 13 plausible order and payment events. `n * 37 % 500` only makes the order
+/// numbers look random.
 const INSERT_SAMPLE_EVENTS: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
     SELECT (ARRAY['order', 'order', 'payment'])[1 + n % 3], 'ord-' || n * 37 % 500,
@@ -61,8 +63,9 @@ async fn readme_screenshots_are_regenerated() {
         browser.wait_for("#sinks .destination", &["ms"]).await;
         browser.wait_for("#events li:nth-child(9)", &["acknowledged"]).await;
 
-        // Freeze the page, so that its layout cannot change between the measurement below and the screenshot. The script
-        // replaces `fetch` with a function that never responds, and returns once the page's next refresh has called it.
+        // Freeze the page, so that its layout cannot change between the measurement below and the
+        // screenshot. The script replaces `fetch` with a function that never responds, and
+        // returns once the page's next refresh has called it.
         browser
             .evaluate("new Promise((done) => (window.fetch = () => new Promise(() => done())))")
             .await;
@@ -78,7 +81,8 @@ async fn readme_screenshots_are_regenerated() {
             tokio::task::spawn_blocking(move || status_on_terminal(&settings)).await.unwrap();
         // The screenshot must not show the generated name of the test database.
         assert!(!status_text.contains(database.name()), "{status_text}");
-        // The HTML has 18 pixels of padding above and below, and 19 pixels for each line, including the prompt.
+        // The HTML has 18 pixels of padding above and below, and 19 pixels for each line, including
+        // the prompt.
         let height = 2 * 18 + 19 * u32::try_from(status_text.lines().count() + 1).unwrap();
         browser.resize(SCREENSHOT_WIDTH_PIXELS, height).await;
         browser.open("about:blank").await;

@@ -1,4 +1,5 @@
-//! Tests the commands that an operator uses with an SQS or SNS sink. The parent module describes the helpers.
+//! Tests the commands that an operator uses with an SQS or SNS sink. The parent module describes
+//! the helpers.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! Tests that the sink replaces expiring credentials without a restart. They come from a profile's `credential_process`.
+//! Tests that the sink replaces expiring credentials without a restart. They come from a profile's
+//! `credential_process`.
 
 use std::fs;
 
@@ -75,7 +76,8 @@ impl CredentialProcess {
         Self { dir }
     }
 
-    /// Atomically replaces the script. The credentials expire `lifetime` after each lookup, in the syntax of `date`.
+    /// Atomically replaces the script. The credentials expire `lifetime` after each lookup, in the
+    /// syntax of `date`.
     fn provide(&self, key_id: &str, lifetime: &str) {
         let script = format!(
             r#"printf '{{"Version": 1, "AccessKeyId": "{key_id}", "SecretAccessKey": "hush",

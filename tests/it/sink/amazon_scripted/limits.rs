@@ -1,4 +1,5 @@
-//! Tests events that reach or break the limits of a message. The parent module describes the helpers.
+//! Tests events that reach or break the limits of a message. The parent module describes the
+//! helpers.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -80,8 +81,8 @@ async fn a_resend_and_a_dead_letter_keep_all_nine_headers() {
     assert!(dead.attributes.keys().eq(original.attributes.keys()), "{dead:?}");
 }
 
-/// Commits an event with the payload `payload_sql`, which must be parked unsent. Adds the setting in its fix to the
-/// configuration's `section`, and returns the body that is then delivered.
+/// Commits an event with the payload `payload_sql`, which must be parked unsent. Adds the setting
+/// in its fix to the configuration's `section`, and returns the body that is then delivered.
 async fn deliver_after_printed_fix(payload_sql: &str, section: &str) -> String {
     let (server, outbox) = set_up(Service::Sqs).await;
     let relay = Relay::streaming(&outbox.settings).await;
@@ -101,7 +102,8 @@ async fn deliver_after_printed_fix(payload_sql: &str, section: &str) -> String {
     wait_until("the message", async || server.messages(ORDERS).pop()).await.body
 }
 
-/// Returns a value for the column `headers` with which an event has `total` headers, including `id` and `eventType`.
+/// Returns a value for the column `headers` with which an event has `total` headers, including `id`
+/// and `eventType`.
 fn headers_for_total(total: u32) -> Value {
     (2..total).map(|n| (format!("h{n}"), "value")).collect()
 }

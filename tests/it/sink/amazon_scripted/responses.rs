@@ -1,4 +1,5 @@
-//! Tests that no response to a batch loses or reorders an event. The parent module describes the helpers.
+//! Tests that no response to a batch loses or reorders an event. The parent module describes the
+//! helpers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +95,8 @@ async fn a_missing_queue_does_not_hold_back_a_healthy_one() {
     assert_eq!(server.numbers("mail.fifo"), [0, 1]);
 }
 
-/// Asserts that each event was accepted once and in order, in valid batches, and that all its attempts had one deduplication ID.
+/// Asserts that each event was accepted once and in order, in valid batches, and that all its
+/// attempts had one deduplication ID.
 fn assert_backlog_delivered_once(server: &ScriptedServer) {
     let numbers = server.numbers(ORDERS);
     assert_complete_and_ordered(&numbers, BACKLOG_EVENTS);

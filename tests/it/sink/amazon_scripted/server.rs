@@ -1,5 +1,6 @@
-//! Provides a mock of SQS and SNS, whose answer to each batch a test chooses. It produces the failures that the emulators
-//! cannot. It verifies no signatures, and keeps duplicates so that a test can see them.
+//! Provides a mock of SQS and SNS, whose answer to each batch a test chooses. It produces the
+//! failures that the emulators cannot. It verifies no signatures, and keeps duplicates so that a
+//! test can see them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +46,8 @@ impl Answer {
 
 struct ServerState {
     choose_answer: Box<dyn FnMut(&Call) -> Answer + Send>,
-    /// The error code of every call that concerns a queue or has an action, by the name of that queue or action.
+    /// The error code of every call that concerns a queue or has an action, by the name of that
+    /// queue or action.
     errors: BTreeMap<&'static str, &'static str>,
     batches: Vec<Call>,
     /// The accepted messages of each queue or topic.
@@ -78,7 +80,8 @@ impl ScriptedServer {
         self.state.lock().choose_answer = Box::new(choose_answer);
     }
 
-    /// Fails all calls for a queue, or all calls of an action such as `GetQueueUrl`, with status 400 and `code`.
+    /// Fails all calls for a queue, or all calls of an action such as `GetQueueUrl`, with status
+    /// 400 and `code`.
     pub(super) fn fail(&self, queue_or_action: &'static str, code: &'static str) {
         self.state.lock().errors.insert(queue_or_action, code);
     }

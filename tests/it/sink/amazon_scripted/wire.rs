@@ -1,5 +1,5 @@
-//! Parses the requests of the scripted server, and writes its responses. SQS uses JSON for both. SNS takes a form, and
-//! responds with XML.
+//! Parses the requests of the scripted server, and writes its responses. SQS uses JSON for both.
+//! SNS takes a form, and responds with XML.
 
 use std::collections::BTreeMap;
 
@@ -138,7 +138,8 @@ impl Call {
         }
     }
 
-    /// Returns the response to a call that asks for a queue's URL, or for attributes. A topic has no subscriptions.
+    /// Returns the response to a call that asks for a queue's URL, or for attributes. A topic has
+    /// no subscriptions.
     pub(super) fn lookup_response(&self) -> String {
         let is_fifo = self.destination.ends_with(".fifo");
         match self.service {
@@ -154,7 +155,8 @@ impl Call {
         }
     }
 
-    /// Returns the response to a batch. It lists the entries in reverse, so that the relay must match them by their IDs.
+    /// Returns the response to a batch. It lists the entries in reverse, so that the relay must
+    /// match them by their IDs.
     pub(super) fn batch_response(&self, results: &[EntryResult]) -> String {
         let mut successful = Vec::new();
         let mut failed = Vec::new();

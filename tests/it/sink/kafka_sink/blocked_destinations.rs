@@ -1,12 +1,14 @@
-//! Tests the Kafka sink with partitions and topics that accept no events. A `SinkDriver` takes the relay's place. Its
-//! `resets` count how often the sink has returned all events in flight.
+//! Tests the Kafka sink with partitions and topics that accept no events. A `SinkDriver` takes the
+//! relay's place. Its `resets` count how often the sink has returned all events in flight.
 //!
-//! The driver's `policy` says whether it drops or parks a rejected event, and `poison` lists the rejections with their
-//! failures. `blocked_code` returns the error code with which the sink has reported a topic as blocked.
+//! The driver's `policy` says whether it drops or parks a rejected event, and `poison` lists the
+//! rejections with their failures. `blocked_code` returns the error code with which the sink has
+//! reported a topic as blocked.
 //!
-//! A failure of the class `Poison` blames the event, and one of the class `Fixable` blames something that an operator must
-//! fix. `setup::start` takes the topics that the sink knows at startup, and `event` takes a topic, a key and a value. Each
-//! driver numbers its events from 0. `end_backoffs` followed by `retry_parked` imitates an operator's `pgoutbox parked retry`.
+//! A failure of the class `Poison` blames the event, and one of the class `Fixable` blames
+//! something that an operator must fix. `setup::start` takes the topics that the sink knows at
+//! startup, and `event` takes a topic, a key and a value. Each driver numbers its events from 0.
+//! `end_backoffs` followed by `retry_parked` imitates an operator's `pgoutbox parked retry`.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -49,7 +51,8 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     assert_eq!(driver.blocked_code(Some(&topic)), Some("LEADER_NOT_AVAILABLE"));
     assert_eq!(driver.blocked_code(Some(&replicated)), Some("NOT_ENOUGH_REPLICAS"));
 
-    // The other partition of `topic` continues. The count leaves out the one settled event of `replicated`.
+    // The other partition of `topic` continues. The count leaves out the one settled event of
+    // `replicated`.
     let settled_in_topic = |driver: &SinkDriver| driver.settled_count() - 1;
     let settled = settled_in_topic(&driver);
     let resets = driver.resets;
@@ -73,8 +76,8 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     driver.stop().await;
 }
 
-/// A compacted topic rejects every record without a key. From the third rejection in a row, the sink blames the topic
-/// or the route instead of the event.
+/// A compacted topic rejects every record without a key. From the third rejection in a row, the
+/// sink blames the topic or the route instead of the event.
 #[tokio::test(flavor = "multi_thread")]
 async fn consecutive_rejections_are_attributed_to_the_topic() {
     let broker = Broker::shared();
@@ -94,13 +97,15 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
     driver.run_until_settled().await;
     driver.push([RoutedEvent { key: None, ..numbered_event(&topic, 6) }]);
     driver.run_until_settled().await;
-    // Event 6 is the sixth to be rejected, after events 0 to 4. "It has taken one" means that the topic has accepted event 5.
+    // Event 6 is the sixth to be rejected, after events 0 to 4. "It has taken one" means that the
+    // topic has accepted event 5.
     let (_, sixth_rejection) = &driver.poison[5];
     assert_eq!(sixth_rejection.class(), FailureClass::Poison, "it has taken one");
     driver.stop().await;
 }
 
-/// An operator who has raised the limit need not wait until the sink next reads the topic's settings.
+/// An operator who has raised the limit need not wait until the sink next reads the topic's
+/// settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_size_limit_is_tried_immediately_on_request() {
     let broker = Broker::shared();
@@ -113,8 +118,8 @@ async fn a_raised_size_limit_is_tried_immediately_on_request() {
     driver.run_until_settled().await;
     assert_eq!(driver.parked_count(), 1);
 
-    // The broker applies a new limit some time after the controller has accepted it. A second sink retries an oversized event
-    // until then, so that the sink under test needs only one retry.
+    // The broker applies a new limit some time after the controller has accepted it. A second sink
+    // retries an oversized event until then, so that the sink under test needs only one retry.
     broker.configure_topic(&topic, &[("max.message.bytes", "5000")]).await;
     other_sink.push([event(&topic, "other", vec![b'2'; OVERSIZED_BYTES])]);
     wait_until("the broker to apply the higher limit", async || {

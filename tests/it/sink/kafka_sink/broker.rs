@@ -1,6 +1,8 @@
-//! Provides the Kafka cluster for a sink test: the shared development broker, or a private one that the test may disturb.
+//! Provides the Kafka cluster for a sink test: the shared development broker, or a private one that
+//! the test may disturb.
 //!
-//! [`Topics`] addresses a topic by a prefix and a suffix. Here the prefix is the whole name, so the suffix is always `""`.
+//! [`Topics`] addresses a topic by a prefix and a suffix. Here the prefix is the whole name, so the
+//! suffix is always `""`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ pub(crate) type Topic = Arc<str>;
 const FIRST_BROKER: usize = 0;
 const SECOND_BROKER: usize = 1;
 
-/// A test's Kafka cluster. If neither `dedicated` nor `pooled` is set, it is the shared development broker.
+/// A test's Kafka cluster. If neither `dedicated` nor `pooled` is set, it is the shared development
+/// broker.
 pub(crate) struct Broker {
     /// The bootstrap servers, separated by commas.
     address: String,
@@ -47,7 +50,8 @@ impl Broker {
         Self { address: kafka.brokers(), dedicated: None, pooled: Some(kafka) }
     }
 
-    /// Kills the second of two brokers, and waits until the cluster is ready with the remaining one.
+    /// Kills the second of two brokers, and waits until the cluster is ready with the remaining
+    /// one.
     pub(crate) async fn kill_second(&mut self) {
         let kafka = self.pooled.as_mut().expect("a pair");
         kafka.kill(SECOND_BROKER);

@@ -1,7 +1,8 @@
-//! Tests the Kafka sink while it, or one of its topics, gets no events. A `SinkDriver` takes the relay's place.
+//! Tests the Kafka sink while it, or one of its topics, gets no events. A `SinkDriver` takes the
+//! relay's place.
 //!
-//! `start_with_config` starts a sink with a list of initial topics, and returns its driver. `event` takes a topic, a
-//! message key and a value. Each value here is one byte, which numbers the event.
+//! `start_with_config` starts a sink with a list of initial topics, and returns its driver. `event`
+//! takes a topic, a message key and a value. Each value here is one byte, which numbers the event.
 
 use std::time::Duration;
 
@@ -33,10 +34,12 @@ async fn a_deleted_idle_topic_is_created_only_for_its_next_event() {
     tokio::join!(delete_idle_topic(None), delete_idle_topic(Some(CreateTopics::default())));
 }
 
-/// Deletes an idle topic, and checks that only its next event recreates it. Without `create_topics`, the broker creates it.
+/// Deletes an idle topic, and checks that only its next event recreates it. Without
+/// `create_topics`, the broker creates it.
 async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     let broker = Broker::shared();
-    // The test does not create the topic, so that it gets the broker's default number of partitions both times.
+    // The test does not create the topic, so that it gets the broker's default number of partitions
+    // both times.
     let topic = broker.unused_topic_name();
     let properties = [("topic.metadata.refresh.interval.ms".to_owned(), Secret::new("200"))].into();
     let config = KafkaConfig { properties, create_topics, ..broker.sink_config() };
@@ -45,8 +48,8 @@ async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     driver.push([event(&topic, "k", vec![0])]);
     driver.run_until_settled().await;
 
-    // When the sink notices the deletion, it replaces its producer with one that does not know the topic. The driver counts such
-    // replacements in `resets`.
+    // When the sink notices the deletion, it replaces its producer with one that does not know the
+    // topic. The driver counts such replacements in `resets`.
     let resets = driver.resets;
     broker.delete_topic(&topic).await;
     driver.run_until("a producer without the topic", |driver| driver.resets > resets).await;

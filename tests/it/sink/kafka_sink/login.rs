@@ -1,12 +1,13 @@
 //! Tests how the Kafka sink authenticates with TLS and SCRAM, and how it explains a failed login.
 //!
-//! `start_with_config` starts a sink for the given topics, and returns a *driver*, which takes the relay's place: `push` queues events,
-//! and the `run_*` methods send them. `create_topic` takes the partition count and the topic's settings. An `event` is built from its
-//! topic, key and value.
+//! `start_with_config` starts a sink for the given topics, and returns a *driver*, which takes the
+//! relay's place: `push` queues events, and the `run_*` methods send them. `create_topic` takes the
+//! partition count and the topic's settings. An `event` is built from its topic, key and value.
 //!
-//! The broker has one listener for each kind of login. `Plain` has no TLS, `Tls` needs no login, `Mutual` requires a client
-//! certificate, and `Scram` accepts the user `relay` with the password `secret`. Error codes such as `_SSL` are librdkafka's.
-//! A `Fixable` failure needs an operator, whereas a `Transient` one may pass by itself.
+//! The broker has one listener for each kind of login. `Plain` has no TLS, `Tls` needs no login,
+//! `Mutual` requires a client certificate, and `Scram` accepts the user `relay` with the password
+//! `secret`. Error codes such as `_SSL` are librdkafka's. A `Fixable` failure needs an operator,
+//! whereas a `Transient` one may pass by itself.
 
 use std::fs;
 use std::time::Duration;
@@ -68,7 +69,8 @@ async fn tls_and_scram_accept_valid_logins_and_explain_invalid_ones() {
     by_host_name.brokers = vec![by_host_name.brokers[0].replace("127.0.0.1", "localhost")];
     assert_login_fails(&by_host_name, "_SSL", "localhost").await;
 
-    // TLS on a plaintext listener, or the reverse, looks like a broker that is restarting, so the failure is transient.
+    // TLS on a plaintext listener, or the reverse, looks like a broker that is restarting, so the
+    // failure is transient.
     let failure =
         expect_start_failure(&broker.sink_config_for_listener(KafkaListener::Plain, &tls)).await;
     assert_protocol_mismatch(&failure);
@@ -77,8 +79,8 @@ async fn tls_and_scram_accept_valid_logins_and_explain_invalid_ones() {
     );
 }
 
-/// Checks that each new connection reads the password file again. Idle connections close after 200 ms, so each event
-/// opens a new one.
+/// Checks that each new connection reads the password file again. Idle connections close after 200
+/// ms, so each event opens a new one.
 async fn assert_password_file_is_reread(broker: &Broker, login: &[(&str, &str)]) {
     let topic = broker.create_topic(1, &[]).await;
     let file = NamedTempFile::new().unwrap();
@@ -115,8 +117,8 @@ pub(crate) async fn assert_delivers(broker: &Broker, config: &KafkaConfig) {
     driver.stop().await;
 }
 
-/// Asserts that the sink fails to start with `code`, and that the message or its fix contains `word`. Neither may
-/// reveal the test's invalid password, which is `wrong`.
+/// Asserts that the sink fails to start with `code`, and that the message or its fix contains
+/// `word`. Neither may reveal the test's invalid password, which is `wrong`.
 async fn assert_login_fails(config: &KafkaConfig, code: &str, word: &str) {
     let failure = expect_start_failure(config).await;
     let text = format!("{failure}; {}", failure.known_fix().unwrap_or(""));

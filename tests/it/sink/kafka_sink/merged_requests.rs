@@ -1,4 +1,5 @@
-//! Tests the patch that makes librdkafka send the batches of several partitions in one *merged* Produce request.
+//! Tests the patch that makes librdkafka send the batches of several partitions in one *merged*
+//! Produce request.
 //!
 //! | Module | Purpose |
 //! |---|---|

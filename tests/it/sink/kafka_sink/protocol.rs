@@ -1,15 +1,18 @@
-//! Tests the Kafka sink against brokers that forget a producer, and against services that implement Kafka's protocol
-//! differently. A proxy in front of a real broker imitates them, and a `SinkDriver` takes the relay's place.
+//! Tests the Kafka sink against brokers that forget a producer, and against services that implement
+//! Kafka's protocol differently. A proxy in front of a real broker imitates them, and a
+//! `SinkDriver` takes the relay's place.
 //!
-//! A broker that has forgotten an idempotent producer accepts any sequence number, so a batch can overtake a failed
-//! one. A broker judges how long a producer has been idle by the timestamps of its records. An event is *old* if its timestamp could
-//! make the broker forget the producer, and the sink must then keep only one batch in flight per partition.
+//! A broker that has forgotten an idempotent producer accepts any sequence number, so a batch can
+//! overtake a failed one. A broker judges how long a producer has been idle by the timestamps of
+//! its records. An event is *old* if its timestamp could make the broker forget the producer, and
+//! the sink must then keep only one batch in flight per partition.
 //!
-//! The *expiry* is how long a broker remembers an idle producer. The sink reads it from the broker's settings, and sends
-//! several batches at once only if it knows and trusts that value.
+//! The *expiry* is how long a broker remembers an idle producer. The sink reads it from the
+//! broker's settings, and sends several batches at once only if it knows and trusts that value.
 //!
-//! `Fixture::new` takes the topic's partition count and the age of the events. `proxy.faults()` selects the behavior to
-//! imitate, and `proxy.produced()` returns statistics of the Produce requests.
+//! `Fixture::new` takes the topic's partition count and the age of the events. `proxy.faults()`
+//! selects the behavior to imitate, and `proxy.produced()` returns statistics of the Produce
+//! requests.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -46,21 +49,23 @@ async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_brokers_producer_expiry_decides_which_events_are_old() {
-    // A record is old after a quarter of the expiry, but after 30 minutes at the latest. With this expiry of 40 minutes, it is
-    // old after 10.
+    // A record is old after a quarter of the expiry, but after 30 minutes at the latest. With this
+    // expiry of 40 minutes, it is old after 10.
     let properties = vec![("producer.id.expiration.ms", "2400000".to_owned())];
     let broker =
         Broker::start_dedicated(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
     let mut fixture = Fixture::with_broker(broker, 1, Duration::ZERO).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
 
-    // Event 2 is sent while event 1 is unanswered, which the sink does only after it has read the broker's expiry.
+    // Event 2 is sent while event 1 is unanswered, which the sink does only after it has read the
+    // broker's expiry.
     fixture.proxy.hold_responses();
     fixture.send(&mut driver, 1..2).await;
     fixture.event_age = Duration::from_secs(20 * 60);
     fixture.send(&mut driver, 2..3).await;
 
-    // Event 2 has an age of 20 minutes, so it is old, and the sink must not send event 3 until event 2 is answered.
+    // Event 2 has an age of 20 minutes, so it is old, and the sink must not send event 3 until
+    // event 2 is answered.
     let earlier_requests = fixture.proxy.produced().requests;
     driver.push(fixture.events(3..4));
     driver.run_for(Duration::from_millis(500)).await;
@@ -85,8 +90,9 @@ async fn redpanda_gets_one_batch_at_a_time_and_a_long_request_timeout() {
     fixture.proxy.faults().has_redpanda_id = true;
     fixture.assert_order_survives_a_forgotten_producer().await;
 
-    // Redpanda gets a request timeout of 30 s. The sink creates its first producer with a shorter one, before it has recognized
-    // Redpanda, so it must have replaced that producer before the first request.
+    // Redpanda gets a request timeout of 30 s. The sink creates its first producer with a shorter
+    // one, before it has recognized Redpanda, so it must have replaced that producer before the
+    // first request.
     assert_eq!(fixture.proxy.produced().first_timeout_ms, Some(30_000));
 }
 
@@ -108,8 +114,9 @@ async fn a_configured_expiry_allows_several_batches_when_the_brokers_hide_theirs
     driver.stop().await;
 }
 
-/// The sink cannot foresee that a broker forgets a producer sooner than its settings say, so event 2 overtakes the rejected event 1.
-/// The sink must then send event 1 and all later events again, so that the key still ends on its newest event.
+/// The sink cannot foresee that a broker forgets a producer sooner than its settings say, so event
+/// 2 overtakes the rejected event 1. The sink must then send event 1 and all later events again, so
+/// that the key still ends on its newest event.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
@@ -137,8 +144,8 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
         setup::start_with_config(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     for number in 0..EVENTS {
-        // The pattern of sizes repeats every 397 events. That is no multiple of the partition count, so the large events fall on
-        // different partitions in each repetition.
+        // The pattern of sizes repeats every 397 events. That is no multiple of the partition
+        // count, so the large events fall on different partitions in each repetition.
         let size = match number % 397 {
             // This event exceeds `batch.size`.
             100 => 10_000,
@@ -174,8 +181,9 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
 
         for numbers in [0..1, 1..50, 50..51, 51..100] {
             driver.push(fixture.events(numbers));
-            // If the sink mistook a missing offset for a failure, it would ask for its events again and again, which the driver counts
-            // in `resets`. Give up after a few of those, so that the assertion below fails instead of the test hanging.
+            // If the sink mistook a missing offset for a failure, it would ask for its events again
+            // and again, which the driver counts in `resets`. Give up after a few of
+            // those, so that the assertion below fails instead of the test hanging.
             let is_done = |driver: &SinkDriver| driver.unsettled_count() == 0 || driver.resets > 3;
             driver.run_until("the acknowledgements", is_done).await;
         }
@@ -196,7 +204,8 @@ async fn a_policy_violation_with_a_throttle_time_blocks_no_topic() {
 
     fixture.send(&mut driver, 1..20).await;
     let topic: &str = &fixture.topic;
-    // Give the sink five seconds in which it could wrongly report the topic as blocked. The timeout is the expected outcome.
+    // Give the sink five seconds in which it could wrongly report the topic as blocked. The timeout
+    // is the expected outcome.
     let blocked = driver.run_until("a report", |driver| driver.blocked_code(Some(topic)).is_some());
     timeout(Duration::from_secs(5), blocked).await.ok();
     assert_eq!(driver.blocked_code(Some(topic)), None);
@@ -286,8 +295,8 @@ impl Fixture {
         setup::start_with_config(&self.config(&[]), &[&self.topic]).await.expect("the sink starts")
     }
 
-    /// Starts a sink and delivers one event. A lane sends one event at a time until its first acknowledgement, and the
-    /// tests need several in flight.
+    /// Starts a sink and delivers one event. A lane sends one event at a time until its first
+    /// acknowledgement, and the tests need several in flight.
     async fn start_and_deliver_event_0(&self) -> SinkDriver {
         let mut driver = self.start().await;
         driver.push(self.events(0..1));
@@ -295,9 +304,10 @@ impl Fixture {
         driver
     }
 
-    /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back. Only one
-    /// event is sent, so that later batches could overtake it even without merged requests: librdkafka then sends no further
-    /// batch to a partition that has five or more unacknowledged records.
+    /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that
+    /// the proxy holds back. Only one event is sent, so that later batches could overtake it
+    /// even without merged requests: librdkafka then sends no further batch to a partition that
+    /// has five or more unacknowledged records.
     async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
@@ -311,8 +321,8 @@ impl Fixture {
         self.forget_producer_and_reject_event_1(&mut driver).await;
 
         driver.push(self.events(2..20));
-        // In this time the sink tries to read the broker's expiry. If it wrongly concluded that several batches in flight are safe, it
-        // would send the later events.
+        // In this time the sink tries to read the broker's expiry. If it wrongly concluded that
+        // several batches in flight are safe, it would send the later events.
         driver.run_for(Duration::from_secs(3)).await;
         self.proxy.release_responses();
         driver.run_until_settled().await;
@@ -338,7 +348,8 @@ impl Fixture {
         numbers.map(|number| self.event(number, value_bytes)).collect()
     }
 
-    /// Builds an event whose value is its number, padded to `size` bytes. Events go to the partitions in turn.
+    /// Builds an event whose value is its number, padded to `size` bytes. Events go to the
+    /// partitions in turn.
     fn event(&self, number: u32, size: usize) -> RoutedEvent {
         let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - self.event_age;
         let value = format!("{number:0size$}");

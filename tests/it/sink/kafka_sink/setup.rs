@@ -1,7 +1,9 @@
 //! Starts a Kafka sink behind a [`SinkDriver`], and builds events for the sink tests.
-//! The driver stands in for the relay. With `Policy::Park`, a rejected event waits until the test retries or skips it.
+//! The driver stands in for the relay. With `Policy::Park`, a rejected event waits until the test
+//! retries or skips it.
 //!
-//! In each function, `topics` are those that the sink knows at its start, as if routes named them literally.
+//! In each function, `topics` are those that the sink knows at its start, as if routes named them
+//! literally.
 
 use std::sync::Arc;
 
@@ -18,7 +20,8 @@ pub(crate) async fn start(broker: &Broker, topics: &[&Topic]) -> SinkDriver {
     start_with_config(&broker.sink_config(), topics).await.expect("the sink starts")
 }
 
-/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing topic fails the start.
+/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing topic fails the
+/// start.
 pub(crate) async fn start_as_probe(
     config: &KafkaConfig,
     topics: &[&Topic],
@@ -60,7 +63,8 @@ async fn start_driver(
     .await
 }
 
-/// Builds an event with the Kafka message key `key` and no ordering key. Its event ID is always the literal text `id`.
+/// Builds an event with the Kafka message key `key` and no ordering key. Its event ID is always the
+/// literal text `id`.
 pub(crate) fn event(topic: &Topic, key: &str, value: Vec<u8>) -> RoutedEvent {
     RoutedEvent {
         key: Some(key.to_owned().into()),

@@ -1,15 +1,19 @@
-//! Tests how the Kafka sink separates events that exceed their topic's limit of 2,000 bytes from those that fit.
+//! Tests how the Kafka sink separates events that exceed their topic's limit of 2,000 bytes from
+//! those that fit.
 //!
-//! A `SinkDriver` takes the relay's place. A rejection by the broker makes the sink replace its producer, which the
-//! driver counts in `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size, which it does
-//! only without compression. `setup::start` starts a sink that does not compress.
+//! A `SinkDriver` takes the relay's place. A rejection by the broker makes the sink replace its
+//! producer, which the driver counts in `resets`. The sink avoids that cost by rejecting an event
+//! itself if it knows the final size, which it does only without compression. `setup::start` starts
+//! a sink that does not compress.
 //!
-//! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists every rejection with the event's
-//! position among those pushed, counted from 0.
-//! `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition count.
+//! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists
+//! every rejection with the event's position among those pushed, counted from 0.
+//! `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition
+//! count.
 //!
-//! `OVERSIZED_BYTES` is 3,000. A failure has the class `Poison` if the event is known to be undeliverable.
-//! `deduplicated_numbers_by_key` groups the numbers at the start of the records' values by key.
+//! `OVERSIZED_BYTES` is 3,000. A failure has the class `Poison` if the event is known to be
+//! undeliverable. `deduplicated_numbers_by_key` groups the numbers at the start of the records'
+//! values by key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +36,8 @@ fn numbered_event(topic: &Topic, number: u64) -> RoutedEvent {
     event(topic, &key(number), value)
 }
 
-/// Returns an event's key. Each pair of oversized events has a key of its own, and the other events share seven keys.
+/// Returns an event's key. Each pair of oversized events has a key of its own, and the other events
+/// share seven keys.
 fn key(number: u64) -> String {
     match number % 10 {
         3 => format!("large-{}", number / 20),
@@ -54,14 +59,16 @@ async fn oversized_events_are_parked_without_replacing_the_producer() {
         driver.push([numbered_event(&topic, number)]);
     }
     driver.run_until_settled().await;
-    // Every tenth of the 2,000 events is oversized. They share no key with the others, so exactly those 200 are parked.
+    // Every tenth of the 2,000 events is oversized. They share no key with the others, so exactly
+    // those 200 are parked.
     assert_eq!(
         (driver.resets, driver.parked_count()),
         (resets_before, 200),
         "no producer was replaced"
     );
 
-    // After the topic's limit is raised, the sink must notice that by itself, and accept the parked events when they are retried.
+    // After the topic's limit is raised, the sink must notice that by itself, and accept the parked
+    // events when they are retried.
     broker.configure_topic(&topic, &[("max.message.bytes", "5000")]).await;
     while driver.parked_count() > 0 {
         driver.retry_parked();
@@ -98,7 +105,8 @@ async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
     assert!(driver.poison.iter().all(|(_, failure)| failure.class() == FailureClass::Poison));
     driver.stop().await;
 
-    // A compressing sink leaves the decision to the broker, which rejects only the second of these two events.
+    // A compressing sink leaves the decision to the broker, which rejects only the second of these
+    // two events.
     let mut driver =
         setup::start_with_config(&lz4_config(&broker), &[&topic]).await.expect("the sink starts");
     driver.policy = Policy::Drop;
@@ -131,15 +139,17 @@ async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     }
     driver.run_until_settled().await;
     assert_eq!(driver.parked_count(), 100);
-    // Each rejection by the broker makes the sink replace its producer, so the sink may send only a few of the 100 oversized events.
+    // Each rejection by the broker makes the sink replace its producer, so the sink may send only a
+    // few of the 100 oversized events.
     assert!(
         driver.resets - resets_before < 20,
         "{} producers for a hundred",
         driver.resets - resets_before
     );
 
-    // The events that the broker has rejected are poison. The sink rejects the other large events without sending them. It
-    // cannot know their compressed size, so it reports them only as `maybe_too_large`.
+    // The events that the broker has rejected are poison. The sink rejects the other large events
+    // without sending them. It cannot know their compressed size, so it reports them only as
+    // `maybe_too_large`.
     let is_poison = |failure: &Failure| failure.class() == FailureClass::Poison;
     assert!(driver.poison.iter().any(|(_, failure)| is_poison(failure)));
     let suspected = driver.poison.iter().find(|(_, failure)| !is_poison(failure));

@@ -1,8 +1,9 @@
-//! Tests how the Kafka sink authenticates with short-lived tokens (SASL OAUTHBEARER), against brokers that verify them.
+//! Tests how the Kafka sink authenticates with short-lived tokens (SASL OAUTHBEARER), against
+//! brokers that verify them.
 //!
-//! A `TokenServer` is an OIDC endpoint, and `TokenCheck::Keys` makes the broker verify tokens with that server's public keys.
-//! Starting a sink returns a *driver*, which takes the relay's place. `event` takes a topic, a key and a value. A failure of
-//! the class `Fixable` needs an operator.
+//! A `TokenServer` is an OIDC endpoint, and `TokenCheck::Keys` makes the broker verify tokens with
+//! that server's public keys. Starting a sink returns a *driver*, which takes the relay's place.
+//! `event` takes a topic, a key and a value. A failure of the class `Fixable` needs an operator.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ use crate::support::{
     TokenCheck, TokenServer, Topics, wait_while_progressing,
 };
 
-/// All cases share one broker, because a broker is slow to start. The valid client secret is `hush hush`, and no
-/// failure may reveal a secret or a command's output.
+/// All cases share one broker, because a broker is slow to start. The valid client secret is `hush
+/// hush`, and no failure may reveal a secret or a command's output.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     let token_lifetime = Duration::from_secs(8);
@@ -59,8 +60,9 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
         .expect("the sink starts");
     driver.push([event(&topic, "k", vec![1])]);
     driver.run_until_settled().await;
-    // Stay idle until the sink has fetched five tokens, by which time its first tokens and their SASL sessions have expired.
-    // `Err` reports the count so far, and the wait times out only if that stops changing.
+    // Stay idle until the sink has fetched five tokens, by which time its first tokens and their
+    // SASL sessions have expired. `Err` reports the count so far, and the wait times out only
+    // if that stops changing.
     wait_while_progressing("tokens to be renewed", async || match server.issued_count() {
         issued if issued >= 5 => Ok(()),
         issued => Err(issued),
@@ -94,8 +96,9 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     }
 }
 
-/// With Amazon MSK's IAM authentication, the token is a URL that the client signs with its AWS credentials. The test's broker
-/// imitates MSK, and verifies that signature with the secret access key `hush`.
+/// With Amazon MSK's IAM authentication, the token is a URL that the client signs with its AWS
+/// credentials. The test's broker imitates MSK, and verifies that signature with the secret access
+/// key `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
     let tokens = Some(TokenCheck::SignedUrls);

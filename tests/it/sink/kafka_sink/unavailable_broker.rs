@@ -1,12 +1,14 @@
-//! Tests how the Kafka sink returns its events in flight, which the relay requests so that it can park them during
-//! an outage. A `SinkDriver` takes the relay's place. The sink reports the return as a *reset*, and lists the events
-//! that it never transmitted as *withdrawn*.
+//! Tests how the Kafka sink returns its events in flight, which the relay requests so that it can
+//! park them during an outage. A `SinkDriver` takes the relay's place. The sink reports the return
+//! as a *reset*, and lists the events that it never transmitted as *withdrawn*.
 //!
-//! `create_topic` takes the partition count and the topic's settings. An `event` is built from its topic, key and value.
+//! `create_topic` takes the partition count and the topic's settings. An `event` is built from its
+//! topic, key and value.
 //!
-//! `driver.recall_in_flight` requests the return. Each value starts with the event's number, either as the text `N|` or as
-//! one byte. `deduplicated_numbers_by_key` and `deduplicated_first_bytes` read those two forms back, in the order of first
-//! delivery. `driver.push` adds events and sends those that the sink accepts. `driver.resets` counts the resets so far.
+//! `driver.recall_in_flight` requests the return. Each value starts with the event's number, either
+//! as the text `N|` or as one byte. `deduplicated_numbers_by_key` and `deduplicated_first_bytes`
+//! read those two forms back, in the order of first delivery. `driver.push` adds events and sends
+//! those that the sink accepts. `driver.resets` counts the resets so far.
 
 use std::time::Duration;
 
@@ -26,8 +28,8 @@ async fn events_in_flight_are_returned_while_the_broker_hangs() {
     driver.push((0..100).map(numbered));
     driver.run_until_settled().await;
 
-    // The broker hangs. The next event, number 100, still reaches its socket, so the broker may store it later. The sink must
-    // therefore not list that event as withdrawn.
+    // The broker hangs. The next event, number 100, still reaches its socket, so the broker may
+    // store it later. The sink must therefore not list that event as withdrawn.
     let resets = driver.resets;
     broker.signal("STOP");
     driver.push((100..200).map(numbered));

@@ -1,18 +1,22 @@
 //! Tests that a key ends on its newest event when the slot streams rows that overlap a backfill.
 //!
-//! The numbered events belong to one key. The webhook accepts them with 204 or rejects them with 422. A deleted row
-//! can arrive only through the slot, and a row that was written while its table was unpublished only through a backfill.
+//! The numbered events belong to one key. The webhook accepts them with 204 or rejects them
+//! with 422. A deleted row can arrive only through the slot, and a row that was written while its
+//! table was unpublished only through a backfill.
 //!
-//! The column `pgoutbox.relay.resend` holds the stored state. There, a backfilled gap has the stage `must_repeat` if
-//! the slot has sent an older event after the backfill, and `passed` once the slot is beyond the backfill.
+//! The column `pgoutbox.relay.resend` holds the stored state. There, a backfilled gap has the stage
+//! `must_repeat` if the slot has sent an older event after the backfill, and `passed` once the slot
+//! is beyond the backfill.
 //!
-//! A fixture takes the source's mode, and DDL that adapts the outbox. `drop_and_readd_to_publication` makes the relay backfill
-//! the table, and `delivery_history` returns the numbers that the webhook has accepted. `run_without_and_with_sabotage` returns
+//! A fixture takes the source's mode, and DDL that adapts the outbox.
+//! `drop_and_readd_to_publication` makes the relay backfill the table, and `delivery_history`
+//! returns the numbers that the webhook has accepted. `run_without_and_with_sabotage` returns
 //! a scenario's result with a correct relay, and then with the named bug.
 //!
-//! The column `seq` numbers the rows from 1, and `ADD_XID_COLUMN` adds each row's transaction ID. The status `HANG` leaves a
-//! request unanswered. `wait_for_row` waits until a query returns a row. `assert_exit_and_output` runs a `pgoutbox` command,
-//! and takes the expected exit code, the command line and a text that it must print, where `""` accepts any output.
+//! The column `seq` numbers the rows from 1, and `ADD_XID_COLUMN` adds each row's transaction ID.
+//! The status `HANG` leaves a request unanswered. `wait_for_row` waits until a query returns a row.
+//! `assert_exit_and_output` runs a `pgoutbox` command, and takes the expected exit code, the
+//! command line and a text that it must print, where `""` accepts any output.
 
 use serde_json::json;
 
@@ -30,8 +34,9 @@ async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
         fixture.wait_for_delivery(2).await;
         fixture.delivery_history().await
     };
-    // The backfill sends 1 and 3. The slot then sends the deleted 2, so it must also repeat 3. The sabotage omits 3 as a duplicate
-    // of the backfill, although an earlier event of its key has just been sent.
+    // The backfill sends 1 and 3. The slot then sends the deleted 2, so it must also repeat 3. The
+    // sabotage omits 3 as a duplicate of the backfill, although an earlier event of its key has
+    // just been sent.
     assert_eq!(
         run_without_and_with_sabotage("suppress_per_event", "wal", ADD_XID_COLUMN, run).await,
         (vec![1, 3, 2, 3], vec![1, 3, 2])
@@ -52,8 +57,8 @@ async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
     fixture.drop_and_readd_to_publication().await;
     let _relay = fixture.start_relay();
     let history = fixture.delivery_history().await;
-    // The first three deliveries are from the stream. Without an `xid` column, the update makes row 2 look new, so the backfill
-    // repeats it, and must then also repeat event 3.
+    // The first three deliveries are from the stream. Without an `xid` column, the update makes row
+    // 2 look new, so the backfill repeats it, and must then also repeat event 3.
     assert!(history[3..].ends_with(&[2, 3]), "{history:?}");
 }
 
@@ -71,7 +76,8 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
         fixture.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
         fixture.delivery_history().await
     };
-    // The backfill sends 2 and the slot sends 1, so only a second backfill can end the key on 2. The sabotage omits that second backfill.
+    // The backfill sends 2 and the slot sends 1, so only a second backfill can end the key on 2.
+    // The sabotage omits that second backfill.
     assert_eq!(
         run_without_and_with_sabotage("never_repeat_backfill", "wal", ADD_XID_COLUMN, run).await,
         (vec![2, 1, 2], vec![2, 1])
@@ -89,8 +95,8 @@ async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
     fixture.insert_events([2]).await;
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
 
-    // The backfill sends event 2, and the slot then sends the older event 1, which hangs. A second backfill will need the row of
-    // event 2, so `clean` must keep it.
+    // The backfill sends event 2, and the slot then sends the older event 1, which hangs. A second
+    // backfill will need the row of event 2, so `clean` must keep it.
     fixture.respond_by_event_number(|n| if n == 1 { HANG } else { 204 });
     let _relay = fixture.start_relay();
     fixture.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.stage == "must_repeat"'"#).await;
@@ -113,16 +119,17 @@ async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
     let mut relay = fixture.start_relay();
     fixture.wait_for_delivery(1).await;
     fixture.assert_exit_and_output(0, "wait", "");
-    // The backfill sent 2, and the slot sent 1. `wait` must not have returned before a second backfill repeated 2.
+    // The backfill sent 2, and the slot sent 1. `wait` must not have returned before a second
+    // backfill repeated 2.
     assert_eq!(*fixture.accepted.lock(), [2, 1, 2]);
     relay.terminate().await;
 
     let drop = format!("drop --dry-run --url {}", fixture.outbox.database.admin_url());
-    // `drop` must succeed in the stage `passed`, and refuse in `must_repeat`. The test writes that stage itself, to imitate a
-    // crash between the slot's confirmation and the second backfill.
+    // `drop` must succeed in the stage `passed`, and refuse in `must_repeat`. The test writes that
+    // stage itself, to imitate a crash between the slot's confirmation and the second backfill.
     for (stage, code, text) in [("passed", 0, "slot"), ("must_repeat", 1, "undelivered rows")] {
-        // The column `epoch` must hold the ID of the transaction that last wrote the row. Otherwise the relay concludes that the
-        // state was restored from a dump.
+        // The column `epoch` must hold the ID of the transaction that last wrote the row. Otherwise
+        // the relay concludes that the state was restored from a dump.
         sql.run(&format!(
             r#"UPDATE pgoutbox.relay SET resend = replace(resend::text, '"passed"', '"{stage}"')::jsonb,
                epoch = pg_current_xact_id()::text::bigint WHERE slot LIKE '%/state'"#
@@ -151,8 +158,8 @@ async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
         wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
 
         fixture.respond_by_event_number(|_| 204);
-        // `recover` replaces the lost slot. The relay must then backfill 3 again, which the sabotage omits. Event 2 is gone, because
-        // its row was deleted.
+        // `recover` replaces the lost slot. The relay must then backfill 3 again, which the
+        // sabotage omits. Event 2 is gone, because its row was deleted.
         fixture.assert_exit_and_output(0, "recover", "");
         let _relay = fixture.start_relay();
         fixture.delivery_history().await
@@ -182,10 +189,12 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) > 2").await;
 
     fixture.respond_by_event_number(|_| 204);
-    // The relay starts a new session after the backfill, and the command fails between the two sessions, so repeat it.
+    // The relay starts a new session after the backfill, and the command fails between the two
+    // sessions, so repeat it.
     let retry = || run_parked(&fixture.outbox.settings, &["retry", "--all"]);
     wait_until("an accepted retry", async || retry().status.success().then_some(())).await;
-    // Event 1 was streamed, and 2 and 3 were parked. The backfill of the remaining rows, 1 and 2, was parked behind them.
+    // Event 1 was streamed, and 2 and 3 were parked. The backfill of the remaining rows, 1 and 2,
+    // was parked behind them.
     assert_eq!(fixture.delivery_history().await, [1, 2, 3, 1, 2]);
 }
 
@@ -200,9 +209,10 @@ async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() 
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked").await;
     relay.terminate().await;
 
-    // `rival` imitates a slow second instance, which locks the relay's row in `pgoutbox.relay` just after the relay has taken
-    // over. To force that order, `first` holds the lock until the relay and then `rival` are waiting for it. The query selects
-    // the relay's main row, because the names of its other rows have a suffix such as `/state`.
+    // `rival` imitates a slow second instance, which locks the relay's row in `pgoutbox.relay` just
+    // after the relay has taken over. To force that order, `first` holds the lock until the
+    // relay and then `rival` are waiting for it. The query selects the relay's main row,
+    // because the names of its other rows have a suffix such as `/state`.
     let lock_relay_row =
         "BEGIN; SELECT FROM pgoutbox.relay WHERE slot NOT LIKE '%/%' FOR NO KEY UPDATE";
     let waiters = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
@@ -216,8 +226,9 @@ async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() 
         first.run("COMMIT").await;
     });
 
-    // The relay needs that row again to compare its parked events with the outbox. Make it wait for a second, which exceeds the
-    // lock timeout of a table scan. The comparison must not fail because of that wait.
+    // The relay needs that row again to compare its parked events with the outbox. Make it wait for
+    // a second, which exceeds the lock timeout of a table scan. The comparison must not fail
+    // because of that wait.
     fixture.wait_for_row(&format!("{waiters} AND query_start < now() - interval '1s'")).await;
     rival.run("COMMIT").await;
     relay.wait_state("streaming").await;

@@ -1,16 +1,19 @@
 //! Tests that a resend completes each key that it begins, or lists that key as incomplete.
 //!
-//! Unless a test says otherwise, the numbered events belong to the key `a`. The webhook answers 204 to accept an
-//! event, 422 to reject it permanently, and 401 to make the relay retry. In `pgoutbox.relay`, `resend ->> 'waits'` says
-//! why a resend is waiting, and the column `polled` of the row `…/keys/state` lists the incomplete keys.
+//! Unless a test says otherwise, the numbered events belong to the key `a`. The webhook answers 204
+//! to accept an event, 422 to reject it permanently, and 401 to make the relay retry. In
+//! `pgoutbox.relay`, `resend ->> 'waits'` says why a resend is waiting, and the column `polled` of
+//! the row `…/keys/state` lists the incomplete keys.
 //!
-//! `Fixture::new` takes the source mode, `wal` or `table` (polling), and DDL that alters the outbox. The fixture's `accepted`
-//! lists the numbers of the events that the webhook has accepted, in order. `resend` without flags follows the current resend.
+//! `Fixture::new` takes the source mode, `wal` or `table` (polling), and DDL that alters the
+//! outbox. The fixture's `accepted` lists the numbers of the events that the webhook has accepted,
+//! in order. `resend` without flags follows the current resend.
 //!
-//! `respond_by_event_number` chooses the webhook's status for each event, and `wait_for_row` waits until a query returns a
-//! row. The events go to the path `/events`, and commands print their key as `order/a`. The column `seq` numbers the rows
-//! from 1. `resend --incomplete` *repairs* the incomplete keys by sending their remaining events, and `resend --dismiss` only
-//! removes them from the list. A `resend` command exits with 1 if it leaves a key incomplete.
+//! `respond_by_event_number` chooses the webhook's status for each event, and `wait_for_row` waits
+//! until a query returns a row. The events go to the path `/events`, and commands print their key
+//! as `order/a`. The column `seq` numbers the rows from 1. `resend --incomplete` *repairs* the
+//! incomplete keys by sending their remaining events, and `resend --dismiss` only removes them from
+//! the list. A `resend` command exits with 1 if it leaves a key incomplete.
 //!
 //! Events of keys other than `a` have numbers from `FIRST_OTHER_KEY_EVENT` (100) on.
 
@@ -20,11 +23,13 @@ use super::{ADD_XID_COLUMN, FIRST_OTHER_KEY_EVENT, Fixture};
 use crate::support::{Proxy, Relay, wait_until};
 
 impl Fixture {
-    /// Starts a relay, lets it deliver the events 1 to `count`, and clears the list of accepted events.
+    /// Starts a relay, lets it deliver the events 1 to `count`, and clears the list of accepted
+    /// events.
     pub(super) async fn start_and_deliver(&self, count: u32) -> Relay {
         let relay = Relay::streaming(&self.outbox.settings).await;
         let database = &self.outbox.database;
-        // The relay's role, which has the database's name, needs this privilege for `pgoutbox clean`.
+        // The relay's role, which has the database's name, needs this privilege for `pgoutbox
+        // clean`.
         database.sql().run(&format!("GRANT DELETE ON outbox TO {}", database.name())).await;
         self.insert_events(1..=count).await;
         self.wait_for_delivery(count).await;
@@ -33,8 +38,8 @@ impl Fixture {
         relay
     }
 
-    /// Runs `pgoutbox` with the arguments in `command`, and asserts that it exits with `code` and prints `text`. An empty `text`
-    /// accepts any output.
+    /// Runs `pgoutbox` with the arguments in `command`, and asserts that it exits with `code` and
+    /// prints `text`. An empty `text` accepts any output.
     #[track_caller]
     pub(super) fn assert_exit_and_output(&self, code: i32, command: &str, text: &str) {
         let words = Vec::from_iter(command.split(' '));
@@ -47,10 +52,12 @@ impl Fixture {
         );
     }
 
-    /// Starts a resend with the flags in `selection`, and returns once event 2 has arrived and event 3 has failed.
+    /// Starts a resend with the flags in `selection`, and returns once event 2 has arrived and
+    /// event 3 has failed.
     ///
-    /// The relay abandons the key after four attempts, which take 6 s. A command may take longer than that, so
-    /// the caller must first keep the resend stuck, for example by stopping the relay.
+    /// The relay abandons the key after four attempts, which take 6 s. A command may take longer
+    /// than that, so the caller must first keep the resend stuck, for example by stopping the
+    /// relay.
     pub(super) async fn start_resend_stuck_at_event_3(&self, selection: &str) {
         self.respond_by_event_number(|n| if n == 3 { 401 } else { 204 });
         self.assert_exit_and_output(0, &format!("resend {selection} --no-wait"), "");
@@ -59,7 +66,8 @@ impl Fixture {
             .await;
     }
 
-    /// Asserts that the key `a` has ended on the event `newest`, and that no key is listed as incomplete.
+    /// Asserts that the key `a` has ended on the event `newest`, and that no key is listed as
+    /// incomplete.
     #[track_caller]
     pub(super) fn assert_key_ends_on(&self, newest: u32) {
         assert_eq!(
@@ -120,7 +128,8 @@ async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
     fixture.respond_by_event_number(|_| 204);
     proxy.resume();
 
-    // The row of the newest event is gone, so no further resend can complete the key. It stays listed until it is dismissed.
+    // The row of the newest event is gone, so no further resend can complete the key. It stays
+    // listed until it is dismissed.
     fixture.assert_exit_and_output(1, "resend", "was deleted");
     fixture.assert_exit_and_output(0, "resend --all", "3 of 3 events");
     fixture.assert_exit_and_output(1, "resend --incomplete", "--dismiss");
@@ -159,7 +168,8 @@ async fn a_cancellation_lists_an_unreadable_table() {
 
     database.sql().run(&format!("GRANT SELECT ON outbox TO {}", database.name())).await;
     fixture.respond_by_event_number(|_| 204);
-    // The whole table is listed as incomplete. Resending one key does not remove that entry, but resending all rows does.
+    // The whole table is listed as incomplete. Resending one key does not remove that entry, but
+    // resending all rows does.
     fixture.assert_exit_and_output(0, "resend --key a", "");
     fixture.assert_exit_and_output(0, "resend --incomplete --dry-run", "any key");
     fixture.assert_exit_and_output(0, "resend --all", "");
@@ -181,7 +191,8 @@ async fn a_resend_follows_a_renamed_table_and_restarts_if_the_ordering_key_chang
     fixture.respond_by_event_number(|_| 204);
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "resend", "done");
-    // Events 1 and 2 were resent before the stop. The changed `order_by` then made the resend start over.
+    // Events 1 and 2 were resent before the stop. The changed `order_by` then made the resend start
+    // over.
     assert_eq!(*fixture.accepted.lock(), [1, 2, 1, 2, 3, 4]);
     fixture.assert_key_ends_on(4);
 }
@@ -203,7 +214,8 @@ async fn statements_keep_their_order_without_an_identity_column() {
         .run("CREATE INDEX reversed ON outbox (payload DESC); CLUSTER outbox USING reversed")
         .await;
     fixture.assert_exit_and_output(0, "resend --all", "does not record insertion order");
-    // The first 3 is the last streamed event. The resend follows in the order of the inserts, and not in the physical order.
+    // The first 3 is the last streamed event. The resend follows in the order of the inserts, and
+    // not in the physical order.
     assert!(fixture.accepted.lock().ends_with(&[3, 1, 2, 3]), "{:?}", fixture.accepted.lock());
 }
 
@@ -213,8 +225,8 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
     let database = &fixture.outbox.database;
 
-    // The list of incomplete keys holds at most 1,000. Each of 1,001 keys gets two events, 2,002 in total. The second event of
-    // a key has the number 1, and its resend is rejected.
+    // The list of incomplete keys holds at most 1,000. Each of 1,001 keys gets two events, 2,002 in
+    // total. The second event of a key has the number 1, and its resend is rejected.
     let padding_bytes = 0;
     fixture
         .outbox
@@ -230,7 +242,8 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     fixture.assert_exit_and_output(1, "resend --all", "too many keys");
     relay.terminate().await;
 
-    // Imitate the `drop` of a release that predates the list of incomplete keys, and therefore leaves it behind.
+    // Imitate the `drop` of a release that predates the list of incomplete keys, and therefore
+    // leaves it behind.
     database.sql().run("DELETE FROM pgoutbox.relay WHERE slot NOT LIKE '%/keys/state'").await;
     fixture.init();
     fixture.assert_exit_and_output(0, "resend --incomplete", "no incomplete keys");

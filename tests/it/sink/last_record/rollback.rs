@@ -1,14 +1,17 @@
 //! Tests upgrades and rollbacks in the middle of a resend, and with a parked dead letter.
 //!
-//! The numbered events belong to one key. The webhook accepts them with 204 or rejects them with 422.
+//! The numbered events belong to one key. The webhook accepts them with 204 or rejects them
+//! with 422.
 //!
-//! `Fixture::new` takes the source mode and DDL for the outbox, and `settings.program` selects the binary of later relays and
-//! commands. `start_and_deliver(n)` starts a relay that delivers events 1 to `n`. `assert_exit_and_output` takes the
-//! expected exit code, a `pgoutbox` command line, and a text that it must print.
+//! `Fixture::new` takes the source mode and DDL for the outbox, and `settings.program` selects the
+//! binary of later relays and commands. `start_and_deliver(n)` starts a relay that delivers events
+//! 1 to `n`. `assert_exit_and_output` takes the expected exit code, a `pgoutbox` command line, and
+//! a text that it must print.
 //!
-//! An empty text accepts any output. `resend` without flags waits for the current resend. `assert_key_ends_on(n)` checks that
-//! the key's last accepted event is `n`, and that no key is listed as incomplete. Commands print the key as `order/a`.
-//! `wait_settled_with_parked` waits until everything is confirmed, and exactly the events with the given numbers are parked.
+//! An empty text accepts any output. `resend` without flags waits for the current resend.
+//! `assert_key_ends_on(n)` checks that the key's last accepted event is `n`, and that no key is
+//! listed as incomplete. Commands print the key as `order/a`. `wait_settled_with_parked` waits
+//! until everything is confirmed, and exactly the events with the given numbers are parked.
 
 use std::env;
 use std::path::PathBuf;
@@ -25,8 +28,9 @@ const OLD_RELEASE: &str = "c7366a4d";
 const OLD: usize = 0;
 const NEW: usize = 1;
 
-/// Returns the old release's binary and the current one. `PGOUTBOX_RELEASES` is the directory of the released binaries.
-/// `PGOUTBOX_RELEASE` can restrict a test run to one commit, and this returns `None` if that is not the old release.
+/// Returns the old release's binary and the current one. `PGOUTBOX_RELEASES` is the directory of
+/// the released binaries. `PGOUTBOX_RELEASE` can restrict a test run to one commit, and this
+/// returns `None` if that is not the old release.
 fn old_and_new_binaries(fixture: &Fixture) -> Option<[PathBuf; 2]> {
     let old = PathBuf::from(env::var("PGOUTBOX_RELEASES").unwrap()).join(OLD_RELEASE);
     let selected = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
@@ -37,8 +41,9 @@ fn old_and_new_binaries(fixture: &Fixture) -> Option<[PathBuf; 2]> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_completes_a_resend_of_the_other() {
-    // The first binary starts the resend. The others take over after events 8 and 20, and the last runs the command. Even a cancelled
-    // resend must finish the key that it has begun, so every case ends on event 40.
+    // The first binary starts the resend. The others take over after events 8 and 20, and the last
+    // runs the command. Even a cancelled resend must finish the key that it has begun, so every
+    // case ends on event 40.
     for (sequence, command) in [
         ([NEW, OLD, OLD], "resend"),
         ([NEW, OLD, NEW], "resend --cancel"),
@@ -50,8 +55,9 @@ async fn either_release_completes_a_resend_of_the_other() {
         fixture.outbox.settings.program.clone_from(&programs[sequence[0]]);
         let mut relay = fixture.start_and_deliver(40).await;
 
-        // At 4 events per second, the resend lasts long enough to be interrupted. `start_and_deliver` has emptied `accepted`, the webhook's
-        // list of event numbers, so the checks below see only what arrives from now on.
+        // At 4 events per second, the resend lasts long enough to be interrupted.
+        // `start_and_deliver` has emptied `accepted`, the webhook's list of event numbers,
+        // so the checks below see only what arrives from now on.
         fixture.assert_exit_and_output(0, "resend --all --rate 4 --no-wait", "");
         for (event, next) in [(8, sequence[1]), (20, sequence[2])] {
             fixture.wait_for_delivery(event).await;
@@ -75,16 +81,19 @@ async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it(
     let mut relay = fixture.start_and_deliver(2).await;
     fixture.respond_by_event_number(|n| if n == 2 { 422 } else { 204 });
 
-    // The old binary asks the current relay for a resend. The newest event is rejected, which leaves the key incomplete.
+    // The old binary asks the current relay for a resend. The newest event is rejected, which
+    // leaves the key incomplete.
     fixture.outbox.settings.program = old;
     fixture.assert_exit_and_output(1, "resend --all", "1 key");
     relay.terminate().await;
-    // Roll back. The old release's `init`, relay and `clean` must all leave the list of incomplete keys alone.
+    // Roll back. The old release's `init`, relay and `clean` must all leave the list of incomplete
+    // keys alone.
     fixture.init();
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "clean --keep 1ms", "2 rows");
 
-    // The current binary still finds the incomplete key: `--dismiss` removes it from the list, and prints it.
+    // The current binary still finds the incomplete key: `--dismiss` removes it from the list, and
+    // prints it.
     fixture.outbox.settings.program = new;
     fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
 }
@@ -96,7 +105,8 @@ async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
         let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
         let Some(programs) = old_and_new_binaries(&fixture) else { return };
         fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
-        // The route rejects the event, and the dead-letter path answers 404, so the dead letter is parked.
+        // The route rejects the event, and the dead-letter path answers 404, so the dead letter is
+        // parked.
         fixture.respond_with_dead_letter_status(|_| 422, 404);
         fixture.outbox.settings.program.clone_from(&programs[first]);
         let mut relay = Relay::streaming(&fixture.outbox.settings).await;

@@ -1,15 +1,17 @@
 //! Tests how the RabbitMQ sink handles publisher confirms, nacks and returned messages.
 //!
-//! A `SinkDriver` takes the relay's place. It numbers events from 0 and retries those that are nacked or returned. Its
-//! `resets` count how often the sink has returned all events in flight, as it does when its channel closes.
+//! A `SinkDriver` takes the relay's place. It numbers events from 0 and retries those that are
+//! nacked or returned. Its `resets` count how often the sink has returned all events in flight, as
+//! it does when its channel closes.
 //!
-//! `create_layout` creates the exchange `events`, with queues such as `order` that are bound by their own names. `event` takes
-//! an exchange, a routing key, an ID, an optional ordering key and a body. `small_unless_soak` returns its second argument
-//! in the longer soak runs, and otherwise its first.
+//! `create_layout` creates the exchange `events`, with queues such as `order` that are bound by
+//! their own names. `event` takes an exchange, a routing key, an ID, an optional ordering key and a
+//! body. `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its
+//! first.
 //!
-//! `driver.acked` has the numbers of the acknowledged events, and `driver.returned` every failed attempt. `bind` takes an
-//! exchange, a queue and a routing key. The JSON in `create_exchange` and `create_queue` is their AMQP arguments, and the
-//! exchange `""` is RabbitMQ's default exchange.
+//! `driver.acked` has the numbers of the acknowledged events, and `driver.returned` every failed
+//! attempt. `bind` takes an exchange, a queue and a routing key. The JSON in `create_exchange` and
+//! `create_queue` is their AMQP arguments, and the exchange `""` is RabbitMQ's default exchange.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +127,8 @@ async fn an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound(version:
         event(EXCHANGE, "order", "3", Some(3), b"3".to_vec()),
         event(EXCHANGE, "order", "4", Some(2), b"4".to_vec()),
     ]);
-    // Wait until the refund has been returned twice, and the events of the keys 1 and 3 are acknowledged.
+    // Wait until the refund has been returned twice, and the events of the keys 1 and 3 are
+    // acknowledged.
     driver
         .run_until("it came back", |driver| {
             driver.returned_count("NO_ROUTE") >= 2 && driver.acked.len() == 2
@@ -149,14 +152,15 @@ async fn an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound(version:
     driver.stop().await;
 }
 
-/// The AMQP client library, lapin, attaches a returned message to an arbitrary confirm. The sink must therefore work out
-/// which event was returned.
+/// The AMQP client library, lapin, attaches a returned message to an arbitrary confirm. The sink
+/// must therefore work out which event was returned.
 async fn returns_are_matched_to_their_events_among_many_in_flight(version: RabbitVersion) {
     for (run, one_in) in [3, 2, 20, 200].into_iter().enumerate() {
         let rabbit = Rabbit::create(version, "returns");
         rabbit.create_layout(QueueKind::Classic);
         let mut driver = setup::start(rabbit.relay_url()).await;
-        // One in every `one_in` events is unroutable. The arbitrary prime 7919 and `run` only vary which events those are.
+        // One in every `one_in` events is unroutable. The arbitrary prime 7919 and `run` only vary
+        // which events those are.
         let is_unroutable = |number: u64| (number * 7919 + run as u64).is_multiple_of(one_in);
         driver.retries_returned = false;
         let count = small_unless_soak(2000, 8000);
@@ -190,7 +194,8 @@ async fn a_nack_holds_back_only_its_own_key(version: RabbitVersion) {
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..4).map(|number| numbered_event("full", number, 1)));
     driver.push((4..8).map(|number| numbered_event("roomy", number, 2)));
-    // Five events are acknowledged: the four for `roomy`, and the one that fits into `full`. The next is nacked repeatedly.
+    // Five events are acknowledged: the four for `roomy`, and the one that fits into `full`. The
+    // next is nacked repeatedly.
     driver
         .run_until("a nack", |driver| driver.returned_count("nack") >= 3 && driver.acked.len() >= 5)
         .await;

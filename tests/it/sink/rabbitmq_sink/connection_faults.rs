@@ -1,9 +1,11 @@
-//! Tests the RabbitMQ sink with closed and hanging connections, and with a quorum queue that has lost its majority.
+//! Tests the RabbitMQ sink with closed and hanging connections, and with a quorum queue that has
+//! lost its majority.
 //!
-//! A `SinkDriver` takes the relay's place. Its `resets` count how often the sink has returned all events in flight.
-//! `numbered_event` takes a routing key, an event number and a key number. `create_layout` declares the standard exchange
-//! and queues, which include `order`. The list in `start_with_config` names exchanges, and is empty here.
-//! The string in `run_until` describes the wait for its timeout message, and the one in `Rabbit::create` labels the virtual host.
+//! A `SinkDriver` takes the relay's place. Its `resets` count how often the sink has returned all
+//! events in flight. `numbered_event` takes a routing key, an event number and a key number.
+//! `create_layout` declares the standard exchange and queues, which include `order`. The list in
+//! `start_with_config` names exchanges, and is empty here. The string in `run_until` describes the
+//! wait for its timeout message, and the one in `Rabbit::create` labels the virtual host.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -21,8 +23,8 @@ on_rabbitmq!(
     a_queue_without_a_majority_holds_up_no_other,
 );
 
-/// Asserts that the queues have all the events `0..count`, and that their first deliveries are in order for each key.
-/// An event's key is its number modulo `key_count`.
+/// Asserts that the queues have all the events `0..count`, and that their first deliveries are in
+/// order for each key. An event's key is its number modulo `key_count`.
 pub(super) async fn assert_all_in_order(
     rabbit: &Rabbit,
     queues: &[&str],
@@ -52,7 +54,8 @@ async fn closed_connections_lose_nothing(version: RabbitVersion) {
             (pushed..pushed + 2000).map(|number| numbered_event("order", number, number % 100)),
         );
         pushed += 2000;
-        // Close the connection in the middle of the round, once more than 500 of its 2,000 events are settled.
+        // Close the connection in the middle of the round, once more than 500 of its 2,000 events
+        // are settled.
         driver.run_until("some", |driver| driver.unsettled_count() < 1500).await;
         rabbit.close_connections();
         driver.run_until("a reset", |driver| driver.resets >= round).await;
@@ -71,7 +74,8 @@ async fn a_hanging_connection_is_replaced_after_missed_heartbeats(version: Rabbi
     let rabbit = Rabbit::create(version, "frozen");
     rabbit.create_layout(QueueKind::Quorum);
     let proxy = Proxy::start(rabbit.node().port).await;
-    // The sink first connects through the proxy. Once that hangs, it must switch to the second, direct URL.
+    // The sink first connects through the proxy. Once that hangs, it must switch to the second,
+    // direct URL.
     let mut config = config(&[rabbit.relay_url_through(proxy.port()), rabbit.relay_url()]);
     config.heartbeat = Duration::from_secs(2);
     let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
@@ -94,7 +98,8 @@ async fn a_login_to_a_hanging_broker_times_out(version: RabbitVersion) {
     assert_eq!(failure.error_code(), Some("timeout"), "{failure}");
 }
 
-/// The majority is lost while the first sink is connected, and is still missing when a second sink starts.
+/// The majority is lost while the first sink is connected, and is still missing when a second sink
+/// starts.
 async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "majority");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
@@ -106,7 +111,8 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
 
     let mut config = config(&[rabbit.relay_url()]);
     config.confirm_timeout = Duration::from_secs(1);
-    // Events alternate between the stuck queue and the healthy one, and each queue gets a hundred keys.
+    // Events alternate between the stuck queue and the healthy one, and each queue gets a hundred
+    // keys.
     let events = |numbers: Range<u64>| {
         numbers.map(|number| {
             numbered_event(["stuck", "well"][number as usize % 2], number, number % 200)

@@ -1,18 +1,20 @@
 //! Tests that a missing (404) or forbidden (403) exchange holds back only its own events.
 //!
-//! A `SinkDriver` takes the relay's place, and retries the events that the sink returns. A publish to such an exchange
-//! closes the sink's channel, which the driver counts in `resets`. The sink's later attempts to use the exchange
-//! must not close that channel again, which is what the assertion message "trials harm nobody" means.
+//! A `SinkDriver` takes the relay's place, and retries the events that the sink returns. A publish
+//! to such an exchange closes the sink's channel, which the driver counts in `resets`. The sink's
+//! later attempts to use the exchange must not close that channel again, which is what the
+//! assertion message "trials harm nobody" means.
 //!
-//! A `Rabbit` is a new virtual host. `create_layout` gives it the healthy exchange [`EXCHANGE`], and queues such as `order`
-//! and `payment`. `bind` takes an exchange, a queue and a binding key.
+//! A `Rabbit` is a new virtual host. `create_layout` gives it the healthy exchange [`EXCHANGE`],
+//! and queues such as `order` and `payment`. `bind` takes an exchange, a queue and a binding key.
 //!
-//! The `setup::start_…` functions take the exchanges to check at startup, where `""` is the default exchange. A *probe*
-//! starts the sink as `pgoutbox check` does. `driver.returned` lists every failed attempt, with the event's number as its
-//! `id`. A failure of the class `Fixable` needs an operator. `EXCHANGE` is named `events`.
+//! The `setup::start_…` functions take the exchanges to check at startup, where `""` is the default
+//! exchange. A *probe* starts the sink as `pgoutbox check` does. `driver.returned` lists every
+//! failed attempt, with the event's number as its `id`. A failure of the class `Fixable` needs an
+//! operator. `EXCHANGE` is named `events`.
 //!
-//! Two tests spread 2,000 events with `exchange_for`. The 200 whose number ends in 3 go to the faulty exchange `invoices`,
-//! and the other 1,800 must be acknowledged regardless.
+//! Two tests spread 2,000 events with `exchange_for`. The 200 whose number ends in 3 go to the
+//! faulty exchange `invoices`, and the other 1,800 must be acknowledged regardless.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -53,10 +55,12 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
     driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
-    // The sink tests the missing exchange on a separate channel, so that result can arrive after all those acknowledgements.
+    // The sink tests the missing exchange on a separate channel, so that result can arrive after
+    // all those acknowledgements.
     driver.run_until("a 404", |driver| driver.returned_count("404") > 0).await;
-    // The channel normally closes once, but a few more times if the broker is slow to report which exchange is missing. The limit of 10
-    // allows for that, and is far below one close for each of the 200 events.
+    // The channel normally closes once, but a few more times if the broker is slow to report which
+    // exchange is missing. The limit of 10 allows for that, and is far below one close for each
+    // of the 200 events.
     let resets = driver.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
     for returned in &driver.returned {
@@ -132,7 +136,8 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
         let quoted_exchange = format!("`missing{number}`");
         driver
             .run_until("one is returned and one acknowledged", |driver| {
-                // Each round adds one acknowledged event, so this round's has arrived once there are `number + 1`.
+                // Each round adds one acknowledged event, so this round's has arrived once there
+                // are `number + 1`.
                 let is_acked = driver.acked.len() as u64 > number;
                 let mut failures =
                     driver.returned.iter().map(|returned| returned.failure.to_string());
@@ -164,14 +169,16 @@ async fn the_fix_for_a_forbidden_exchange_matches_the_cause(version: RabbitVersi
     }
 }
 
-/// During its backoff, the sink fails the events of a missing exchange without asking the broker. When an operator requests a
-/// retry, which `end_backoffs` imitates, the sink must ask the broker at once.
+/// During its backoff, the sink fails the events of a missing exchange without asking the broker.
+/// When an operator requests a retry, which `end_backoffs` imitates, the sink must ask the broker
+/// at once.
 async fn a_missing_exchange_is_retried_immediately_on_request(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "mended");
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push([event_to("invoices", 0)]);
-    // The driver retries every 100 ms, so 30 failures give the sink's backoff for this exchange about 3 s to grow.
+    // The driver retries every 100 ms, so 30 failures give the sink's backoff for this exchange
+    // about 3 s to grow.
     driver.run_until("pauses have grown", |driver| driver.returned_count("404") >= 30).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));

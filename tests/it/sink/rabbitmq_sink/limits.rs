@@ -1,14 +1,16 @@
-//! Tests that an event above one of RabbitMQ's size limits is reported as poison, without affecting other events.
+//! Tests that an event above one of RabbitMQ's size limits is reported as poison, without affecting
+//! other events.
 //!
-//! The broker would close the channel for such an event, so the sink rejects it beforehand if it knows the limit.
-//! A `SinkDriver` takes the relay's place, and counts the closed channels in `resets`.
+//! The broker would close the channel for such an event, so the sink rejects it beforehand if it
+//! knows the limit. A `SinkDriver` takes the relay's place, and counts the closed channels in
+//! `resets`.
 //!
-//! `event` takes an exchange, a routing key, a message ID, an optional ordering key and a body. `numbered_event` takes a
-//! routing key, a number that is both the ID and the body, and an ordering key. `create_layout` declares `EXCHANGE` and its
-//! queues.
+//! `event` takes an exchange, a routing key, a message ID, an optional ordering key and a body.
+//! `numbered_event` takes a routing key, a number that is both the ID and the body, and an ordering
+//! key. `create_layout` declares `EXCHANGE` and its queues.
 //!
-//! The driver numbers events from 0. `acked` has the numbers of the delivered events, and `poison` the number and failure of
-//! each rejected one. The exchange `""` is RabbitMQ's default exchange.
+//! The driver numbers events from 0. `acked` has the numbers of the delivered events, and `poison`
+//! the number and failure of each rejected one. The exchange `""` is RabbitMQ's default exchange.
 
 use std::sync::Arc;
 
@@ -32,7 +34,8 @@ on_rabbitmq!(
 );
 on_each_rabbitmq!(an_event_above_a_known_limit_is_poison_and_affects_no_other);
 
-/// Builds an event with exactly one header. An event stores its header names in a list, and each value with the index of its name.
+/// Builds an event with exactly one header. An event stores its header names in a list, and each
+/// value with the index of its name.
 fn event_with_header(number: u64, name: &str, value: Vec<u8>) -> RoutedEvent {
     let mut event = numbered_event("order", number, number);
     event.headers.names = Arc::new([Box::from(name)]);
@@ -54,7 +57,8 @@ async fn an_event_above_a_known_limit_is_poison_and_affects_no_other(version: Ra
     let mut driver = setup::start(rabbit.relay_url()).await;
     let long = "x".repeat(MAX_SHORT_STRING_BYTES + 1);
     let body = vec![b'x'; default_max_message_bytes(version) + 1];
-    // Each event between the first and the last exceeds one limit. The expected messages below name them in order.
+    // Each event between the first and the last exceeds one limit. The expected messages below name
+    // them in order.
     driver.push([
         numbered_event("order", 0, 0),
         event(EXCHANGE, &long, "1", None, b"1".to_vec()),
@@ -99,7 +103,8 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     let string_property_bytes = (1 + "1".len()) + (1 + "text/plain".len()) + (1 + "pgoutbox".len());
     // The delivery mode takes 1 byte, and the timestamp 8.
     let property_bytes = string_property_bytes + 1 + 8;
-    // The header table has its length, the name with a length byte, the value's type and the value's length.
+    // The header table has its length, the name with a length byte, the value's type and the
+    // value's length.
     let table_overhead = 4 + (1 + MAX_SHORT_STRING_BYTES) + 1 + 4;
     let max_value_bytes = MAX_FRAME_BYTES - frame_overhead - property_bytes - table_overhead;
 
@@ -113,9 +118,10 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     driver.stop().await;
 }
 
-/// The broker has a lower size limit than the sink assumes. It closes the channel with 406 (`PRECONDITION_FAILED`), without
-/// saying which message was too large. The sink finds out by retrying each unconfirmed message on a channel of its own. That
-/// must work even if there are more such messages than the 30 channels that the connection allows.
+/// The broker has a lower size limit than the sink assumes. It closes the channel with 406
+/// (`PRECONDITION_FAILED`), without saying which message was too large. The sink finds out by
+/// retrying each unconfirmed message on a channel of its own. That must work even if there are more
+/// such messages than the 30 channels that the connection allows.
 async fn a_message_that_the_broker_rejects_is_identified_among_those_in_flight(
     version: RabbitVersion,
 ) {

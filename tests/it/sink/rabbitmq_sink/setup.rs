@@ -1,8 +1,8 @@
-//! Starts a RabbitMQ sink, and builds events for the sink tests. A [`SinkDriver`] takes the relay's place: it sends the
-//! events and collects their outcomes, and here drops poison events.
+//! Starts a RabbitMQ sink, and builds events for the sink tests. A [`SinkDriver`] takes the relay's
+//! place: it sends the events and collects their outcomes, and here drops poison events.
 //!
-//! In each function, `exchanges` are those whose existence the sink checks at its start. A relay passes the exchanges that its routes
-//! name without placeholders.
+//! In each function, `exchanges` are those whose existence the sink checks at its start. A relay
+//! passes the exchanges that its routes name without placeholders.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ pub(crate) async fn start(url: String) -> SinkDriver {
     start_with_config(&config(&[url]), &[]).await.expect("the sink starts")
 }
 
-/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing exchange fails the start.
+/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing exchange fails the
+/// start.
 pub(crate) async fn start_as_probe(
     config: &RabbitMqConfig,
     exchanges: &[&str],
@@ -76,7 +77,8 @@ async fn start_driver(
     .await
 }
 
-/// Builds an event for `exchange`. Events with the same number as `ordering_key` stay in order, and `None` means that the event has no key.
+/// Builds an event for `exchange`. Events with the same number as `ordering_key` stay in order, and
+/// `None` means that the event has no key.
 pub(crate) fn event(
     exchange: &str,
     routing_key: &str,

@@ -1,7 +1,8 @@
 //! Tests the RabbitMQ sink with expiring tokens, on a private node with the OAuth 2 plugin.
 //!
-//! A `SinkDriver` takes the relay's place. A relay parks only events that the sink returns or rejects, so no event may end
-//! that way. The driver's `resets` counts how often the sink has lost its channel or its connection.
+//! A `SinkDriver` takes the relay's place. A relay parks only events that the sink returns or
+//! rejects, so no event may end that way. The driver's `resets` counts how often the sink has lost
+//! its channel or its connection.
 
 use std::collections::HashSet;
 use std::fs;
@@ -26,7 +27,8 @@ const SIGNING_KEY: &[u8] = b"the key that signs the tokens of this test";
 const TOKEN_LIFETIME: Duration = Duration::from_secs(6);
 const EVENTS_PER_BATCH: usize = 5;
 
-/// A starved machine can miss a renewal, but a sink that never renews its token soon exceeds this number of resets.
+/// A starved machine can miss a renewal, but a sink that never renews its token soon exceeds this
+/// number of resets.
 const MAX_RESETS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +91,8 @@ async fn a_renewal_that_the_authentication_cache_ignores_causes_a_reconnect() {
     issuer.abort();
 }
 
-/// Runs the test in a virtual host of its own, with a `source` that yields the content of `token_file`.
+/// Runs the test in a virtual host of its own, with a `source` that yields the content of
+/// `token_file`.
 async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file: &Path) {
     let rabbit = Rabbit::create_on(broker.node(), "tokens");
     rabbit.create_layout(QueueKind::Classic);
@@ -102,7 +105,8 @@ async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file
         wait_until("a login", async || setup::start_with_config(&config, &[]).await.ok()).await;
     outlive_three_tokens_on_one_channel(&mut driver).await;
 
-    // The lookup fails until the token has expired. That blocks the whole sink, and no destination is blamed.
+    // The lookup fails until the token has expired. That blocks the whole sink, and no destination
+    // is blamed.
     issuer.abort();
     issuer.await.unwrap_err();
     fs::remove_file(token_file).unwrap();
@@ -141,7 +145,8 @@ async fn outlive_three_tokens_on_one_channel(driver: &mut SinkDriver) {
     }
 }
 
-/// Sends the next numbered events of one key, and waits until they are delivered or the sink is blocked.
+/// Sends the next numbered events of one key, and waits until they are delivered or the sink is
+/// blocked.
 async fn send_batch(driver: &mut SinkDriver) {
     let first = driver.settled_count() + driver.unsettled_count();
     let ordering_key = Some(1);

@@ -1,7 +1,9 @@
-//! Defines how the tests' Kafka proxy can damage the response to a Produce request for several partitions.
+//! Defines how the tests' Kafka proxy can damage the response to a Produce request for several
+//! partitions.
 //!
-//! The proxy *withholds* the request's last batch from the broker, which writes the others. A client that takes anything in the
-//! damaged response for that batch's acknowledgement therefore loses its events.
+//! The proxy *withholds* the request's last batch from the broker, which writes the others. A
+//! client that takes anything in the damaged response for that batch's acknowledgement therefore
+//! loses its events.
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 
@@ -37,13 +39,15 @@ impl ResponseDamage {
         Self::ClosedConnection,
     ];
 
-    /// Damages and encodes the broker's response to the other batches. Returns `None` if the connection must close instead.
+    /// Damages and encodes the broker's response to the other batches. Returns `None` if the
+    /// connection must close instead.
     pub(super) fn apply(
         self,
         mut response: ProduceResponse,
         withheld: TopicPartition,
     ) -> Option<Vec<u8>> {
-        // A broker lists its entries in any order. In the request's order, a wrong entry takes exactly the withheld batch's position.
+        // A broker lists its entries in any order. In the request's order, a wrong entry takes
+        // exactly the withheld batch's position.
         response.sort_entries();
         match self {
             Self::MissingEntry => {}

@@ -1,5 +1,6 @@
-//! Parses and builds Produce requests and responses for the tests' Kafka proxy, with any number of topics and partitions.
-//! A message is passed without the size prefix of its frame. An unexpected layout causes a panic.
+//! Parses and builds Produce requests and responses for the tests' Kafka proxy, with any number of
+//! topics and partitions. A message is passed without the size prefix of its frame. An unexpected
+//! layout causes a panic.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -126,7 +127,8 @@ impl Batch {
         field.get_u32() as usize
     }
 
-    /// Sets the highest byte of the producer ID, which gives an ID that the broker has not assigned to anyone.
+    /// Sets the highest byte of the producer ID, which gives an ID that the broker has not assigned
+    /// to anyone.
     pub(super) fn change_producer_id(&mut self) {
         self.bytes[PRODUCER_ID_OFFSET] = 1;
         let crc = crc32c(&self.bytes[ATTRIBUTES_OFFSET..]);
@@ -164,7 +166,8 @@ impl ProduceResponse {
         response
     }
 
-    /// Adds an entry with the error `code`. With `NoError`, it claims that the batch was written at offset 0.
+    /// Adds an entry with the error `code`. With `NoError`, it claims that the batch was written at
+    /// offset 0.
     pub(super) fn add_entry(&mut self, partition: TopicPartition, code: Code) {
         let mut other_fields: Vec<u8> = Vec::new();
         other_fields.put_i64(-1); // The log append time.
@@ -235,12 +238,14 @@ impl Version {
         self.0 >= 8
     }
 
-    /// In a *flexible* version, a length is stored plus one as a variable-length integer, and each structure ends with tagged fields.
+    /// In a *flexible* version, a length is stored plus one as a variable-length integer, and each
+    /// structure ends with tagged fields.
     fn is_flexible(self) -> bool {
         self.0 >= 9
     }
 
-    /// Reads an array of topics, each with an array of partitions. `get_partition` reads the fields that follow a partition's index.
+    /// Reads an array of topics, each with an array of partitions. `get_partition` reads the fields
+    /// that follow a partition's index.
     fn get_topics<T>(
         self,
         fields: &mut &[u8],
@@ -258,8 +263,8 @@ impl Version {
         partitions
     }
 
-    /// Writes an array of topics, in which neighboring partitions of one topic share an element. Each partition comes with the
-    /// encoded fields that follow its index.
+    /// Writes an array of topics, in which neighboring partitions of one topic share an element.
+    /// Each partition comes with the encoded fields that follow its index.
     fn put_topics(self, message: &mut Vec<u8>, partitions: &[(&TopicPartition, Vec<u8>)]) {
         let topics =
             Vec::from_iter(partitions.chunk_by(|(left, _), (right, _)| left.topic == right.topic));
@@ -328,7 +333,8 @@ impl Version {
     }
 }
 
-/// Reads a variable-length integer. Each byte holds seven bits, the lowest first, and its top bit says whether another follows.
+/// Reads a variable-length integer. Each byte holds seven bits, the lowest first, and its top bit
+/// says whether another follows.
 fn get_varint(fields: &mut &[u8]) -> usize {
     let mut value = 0;
     let mut shift = 0;

@@ -1,5 +1,6 @@
-//! Parses and builds the Kafka messages other than Produce that the tests' fault-injecting proxy needs, in the versions that
-//! librdkafka uses. A message is passed without the size prefix of its frame. An unexpected layout causes a panic.
+//! Parses and builds the Kafka messages other than Produce that the tests' fault-injecting proxy
+//! needs, in the versions that librdkafka uses. A message is passed without the size prefix of its
+//! frame. An unexpected layout causes a panic.
 
 use std::io;
 
@@ -37,8 +38,8 @@ pub(super) fn api_key(mut request: &[u8]) -> i16 {
     request.get_i16()
 }
 
-/// Rewrites an `ApiVersions` response of version 3 so that it omits `hidden_api`, and offers Produce only up to
-/// `max_produce_version`.
+/// Rewrites an `ApiVersions` response of version 3 so that it omits `hidden_api`, and offers
+/// Produce only up to `max_produce_version`.
 pub(super) fn restrict_api_versions(
     mut response: &[u8],
     hidden_api: Option<i16>,
@@ -100,8 +101,8 @@ pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
     id.put_slice(prefix.as_bytes());
 }
 
-/// Answers a `DescribeConfigs` request of version 1 as if the user lacked the `DescribeConfigs` ACL on the cluster.
-/// Returns `None` if the request is not about a broker.
+/// Answers a `DescribeConfigs` request of version 1 as if the user lacked the `DescribeConfigs` ACL
+/// on the cluster. Returns `None` if the request is not about a broker.
 pub(super) fn deny_broker_settings(request: &[u8]) -> Option<Vec<u8>> {
     let mut fields = request;
     let _api_key = fields.get_i16();
@@ -134,7 +135,8 @@ pub(super) fn handshake_response(request: &[u8]) -> Vec<u8> {
     response
 }
 
-/// Builds a `SaslAuthenticate` response, which fails the login with the message `error` if there is one.
+/// Builds a `SaslAuthenticate` response, which fails the login with the message `error` if there is
+/// one.
 pub(super) fn authenticate_response(request: &[u8], error: Option<&str>) -> Vec<u8> {
     let code = if error.is_some() { Code::SaslAuthenticationFailed } else { Code::NoError };
     let mut response = response_header(request);
@@ -145,8 +147,8 @@ pub(super) fn authenticate_response(request: &[u8], error: Option<&str>) -> Vec<
     response
 }
 
-/// Returns a response header, which is the request's correlation ID. In the request, those 4 bytes follow the API key and the
-/// version, which take 2 bytes each.
+/// Returns a response header, which is the request's correlation ID. In the request, those 4 bytes
+/// follow the API key and the version, which take 2 bytes each.
 fn response_header(request: &[u8]) -> Vec<u8> {
     request[4..8].to_vec()
 }
@@ -158,7 +160,8 @@ fn get_string(fields: &mut &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Reads the length of a compact string or array, which is stored plus one. A null value counts as empty.
+/// Reads the length of a compact string or array, which is stored plus one. A null value counts as
+/// empty.
 fn get_compact_length(fields: &mut &[u8]) -> usize {
     let encoded = fields.get_u8();
     assert!(encoded < 128, "the length must fit in one byte");

@@ -1,11 +1,13 @@
-//! Opens a session in the PostgreSQL simulation, as the backend does: takes over the stored state, and starts the stream
-//! or the backfill that the state calls for.
+//! Opens a session in the PostgreSQL simulation, as the backend does: takes over the stored state,
+//! and starts the stream or the backfill that the state calls for.
 //!
-//! After a backfill, the slot may deliver the same events again. That stretch of the WAL is the *overlap*, in which the
-//! relay recognizes backfilled events by their digests. The *epoch* rises with each takeover, and fences earlier sessions.
+//! After a backfill, the slot may deliver the same events again. That stretch of the WAL is the
+//! *overlap*, in which the relay recognizes backfilled events by their digests. The *epoch* rises
+//! with each takeover, and fences earlier sessions.
 //!
-//! `World` holds the simulated server and the relay's settings, and `Process` what a relay keeps between its sessions.
-//! `world.coverage` counts the situations that were reached. A *drain* empties the slot before a switch to polling.
+//! `World` holds the simulated server and the relay's settings, and `Process` what a relay keeps
+//! between its sessions. `world.coverage` counts the situations that were reached. A *drain*
+//! empties the slot before a switch to polling.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -30,11 +32,13 @@ use crate::postgres::world::{Process, World};
 use crate::sinks::SharedClient;
 use crate::store::MemoryStore;
 
-/// The end of the overlap during a backfill. The next streaming session replaces it with the end of the WAL.
+/// The end of the overlap during a backfill. The next streaming session replaces it with the end of
+/// the WAL.
 const UNKNOWN_OVERLAP_END: Lsn = Lsn::new(u64::MAX);
 
 impl<'a, 'h> Session<'a, 'h> {
-    /// Opens a session. Returns `None` if the preflight check fails, or if the relay switches to polling, which is not modeled.
+    /// Opens a session. Returns `None` if the preflight check fails, or if the relay switches to
+    /// polling, which is not modeled.
     pub fn open(
         world: &'a mut World<'h>,
         process: &'a mut Process,
@@ -43,8 +47,9 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
-        // Streaming needs a publication that covers all tables. Polling only needs the configured names and the required columns to
-        // exist. `Orders` is the only table whose configured name can become outdated.
+        // Streaming needs a publication that covers all tables. Polling only needs the configured
+        // names and the required columns to exist. `Orders` is the only table whose
+        // configured name can become outdated.
         let is_readable = settings
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
@@ -56,16 +61,17 @@ impl<'a, 'h> Session<'a, 'h> {
         let config = settings.config();
         let slot = *world.server.slot_positions.last().unwrap();
         let mut state = world.stored_state();
-        // `resume` is where this process's previous session ended. It is valid only if there was no failover or takeover, and the state
-        // still has the last position that the session `stored`.
+        // `resume` is where this process's previous session ended. It is valid only if there was no
+        // failover or takeover, and the state still has the last position that the session
+        // `stored`.
         let resume = process.resume.take().filter(|resume| {
             (resume.timeline, resume.epoch) == (world.server.timeline, world.server.data.epoch)
                 && resume.stored <= state.checkpoint.position
         });
 
         let catalog = world.catalog(&state);
-        // Reconciling compares the stored state with the slot and the catalog, and pins the tables whose rows may have been missed.
-        // The model has no `pg_upgrade`.
+        // Reconciling compares the stored state with the slot and the catalog, and pins the tables
+        // whose rows may have been missed. The model has no `pg_upgrade`.
         let is_upgraded = false;
         state.reconcile_slot(
             &SlotInfo { confirmed_flush_lsn: Some(slot), ..SlotInfo::default() },
@@ -93,10 +99,11 @@ impl<'a, 'h> Session<'a, 'h> {
             take_ownership(world, process, &mut state, &catalog, action);
 
         let position = state.checkpoint.position;
-        // The slot may deliver parked events again from `redelivered_from` on. A backfill's source is created further
-        // down, because it must see the opened store.
+        // The slot may deliver parked events again from `redelivered_from` on. A backfill's source
+        // is created further down, because it must see the opened store.
         let (start, redelivered_from, source) = if action == progress::SessionAction::Backfill {
-            // Backfilled events get places after the last parked event that precedes `position`, and before the slot's next commit.
+            // Backfilled events get places after the last parked event that precedes `position`,
+            // and before the slot's next commit.
             let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
             (backfill_start(position, last_parked), position.into(), None)
         } else {
@@ -115,8 +122,9 @@ impl<'a, 'h> Session<'a, 'h> {
             )
         };
 
-        // Opening the store fences earlier sessions, and returns this session's right to write (`lease`) and a summary of the parked
-        // events. It counts as a write, so the summary's barrier is the end of the WAL after one more record.
+        // Opening the store fences earlier sessions, and returns this session's right to write
+        // (`lease`) and a summary of the parked events. It counts as a write, so the
+        // summary's barrier is the end of the WAL after one more record.
         let is_write = true;
         let (lease, mut content) =
             store.open(redelivered_from, &mut Barrier::for_next_job(action, world, is_write));
@@ -175,7 +183,8 @@ fn take_ownership(
     let takeover_xid = world.take_over(state.clone());
     own_transactions.remember(takeover_xid);
     let fence = Fence { epoch: world.server.data.epoch, server_run: world.server.server_run() };
-    // The digests in memory stay valid only if this process ran the preceding session, and the server has not restarted.
+    // The digests in memory stay valid only if this process ran the preceding session, and the
+    // server has not restarted.
     let previous = process.last_session.replace((fence.epoch, fence.server_run.clone()));
     let continues_overlap =
         previous == Some((fence.epoch - 1, fence.server_run.clone())) && has_overlap;
@@ -183,7 +192,8 @@ fn take_ownership(
         process.backfilled_digests.clear();
     }
 
-    // Parked events get their table's current shape and routes. Those that a backfill will read again are removed.
+    // Parked events get their table's current shape and routes. Those that a backfill will read
+    // again are removed.
     let mut store = MemoryStore::clone(&world.server.data.parked);
     for parked in store.rows.values_mut() {
         if let Some(table) = catalog.tables.get(&world.server.rows[row_id(parked)].table.oid()) {
@@ -202,8 +212,9 @@ fn take_ownership(
 
 /// Records in the stored state which tables have parked events after the checkpoint's position.
 ///
-/// Backfilled events get earlier places than those, and so are delivered first, even if they are newer. The slot normally corrects that
-/// by streaming the newer events again. If it is lost first, the backfill must be repeated, or a key would end on an old event.
+/// Backfilled events get earlier places than those, and so are delivered first, even if they are
+/// newer. The slot normally corrects that by streaming the newer events again. If it is lost first,
+/// the backfill must be repeated, or a key would end on an old event.
 fn note_overtaken_events(
     world: &mut World<'_>,
     store: &MemoryStore,
@@ -217,10 +228,12 @@ fn note_overtaken_events(
     }
 }
 
-/// Returns the events that a backfill has delivered or parked, so that a stream from `start` can suppress their duplicates.
+/// Returns the events that a backfill has delivered or parked, so that a stream from `start` can
+/// suppress their duplicates.
 ///
-/// A key whose last parked event came from the stream is added to `session_start.repeated_keys`. That event may be older than the
-/// backfilled ones, so their duplicates must follow it instead of being suppressed.
+/// A key whose last parked event came from the stream is added to `session_start.repeated_keys`.
+/// That event may be older than the backfilled ones, so their duplicates must follow it instead of
+/// being suppressed.
 fn overlap(
     process: &Process,
     store: &MemoryStore,

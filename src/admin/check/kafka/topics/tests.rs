@@ -1,4 +1,5 @@
-//! Tests the findings that `pgoutbox check` reports for Kafka topics, on cluster descriptions that need no broker.
+//! Tests the findings that `pgoutbox check` reports for Kafka topics, on cluster descriptions that
+//! need no broker.
 
 use super::*;
 use crate::report::finding::Level;
@@ -8,7 +9,8 @@ const MIB: usize = 1024 * 1024;
 const BROKER_COUNT: usize = 3;
 const NO_PROBLEMS: [&str; 0] = [];
 
-/// Returns a topic with Kafka's default settings, except for three replicas and `min.insync.replicas=2`.
+/// Returns a topic with Kafka's default settings, except for three replicas and
+/// `min.insync.replicas=2`.
 fn healthy(name: &str) -> FoundTopic {
     let settings = [
         ("cleanup.policy", "delete"),
@@ -21,7 +23,8 @@ fn healthy(name: &str) -> FoundTopic {
         ("unclean.leader.election.enable", "false"),
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    // `in_sync` describes the partition with the fewest in-sync replicas, as `(partition ID, number of in-sync replicas)`.
+    // `in_sync` describes the partition with the fewest in-sync replicas, as `(partition ID, number
+    // of in-sync replicas)`.
     FoundTopic { name: name.to_owned(), replication_factor: 3, in_sync: (0, 3), settings }
 }
 
@@ -77,7 +80,8 @@ fn a_healthy_topic_has_no_problems() {
 
 #[test]
 fn a_topic_limit_below_a_configured_max_event_size_gets_a_warning() {
-    // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default limit.
+    // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default
+    // limit.
     assert_eq!(problems(vec![healthy("a")], BROKER_COUNT, 16 * MIB), NO_PROBLEMS, "both defaults");
     // The suggested limit of 9438208 bytes is 8 MiB, plus a margin of one eighth and 1 KiB.
     insta::assert_snapshot!(problems(vec![healthy("a"), healthy("b")], BROKER_COUNT, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
@@ -113,7 +117,8 @@ fn replication_settings_that_risk_durability_or_availability_are_reported() {
 
 #[test]
 fn short_time_limits_are_reported_unless_the_topic_uses_log_append_time() {
-    // A record carries its event's commit time, so a delayed event can violate these limits. `LogAppendTime` replaces that timestamp.
+    // A record carries its event's commit time, so a delayed event can violate these limits.
+    // `LogAppendTime` replaces that timestamp.
     assert!(only_problem(topic_with("retention.ms", "3600000")).contains("3600000 (1h)"));
     let before = only_problem(topic_with("message.timestamp.before.max.ms", "7200000"));
     assert!(before.contains("7200000 (2h): an event with an older commit time"));

@@ -29,10 +29,11 @@ use crate::relay::resend::{
 /// The backoff after a failed delivery or query.
 pub(super) const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-/// After this many failures, a canceled job ends although its destination or table stays unavailable.
+/// After this many failures, a canceled job ends although its destination or table stays
+/// unavailable.
 pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
-/// Limits the size of the stored job, which lists each rejected row until the cursor has passed it. While the job lists this many
-/// rows, the batch begins no further key.
+/// Limits the size of the stored job, which lists each rejected row until the cursor has passed it.
+/// While the job lists this many rows, the batch begins no further key.
 const MAX_STORED_REJECTIONS: usize = 2000;
 
 /// The replays of a batch's keys.
@@ -112,8 +113,9 @@ impl KeyBatch {
             last.remove();
         }
 
-        // Move the cursor past the leading keys that are finished. If a key has further rows that only the next batch will list,
-        // `checkpoint` instead puts the cursor within that key.
+        // Move the cursor past the leading keys that are finished. If a key has further rows that
+        // only the next batch will list, `checkpoint` instead puts the cursor within that
+        // key.
         while let Some(first) = self.replays.first_entry()
             && first.get().is_finished()
         {
@@ -131,7 +133,8 @@ impl KeyBatch {
         }
     }
 
-    /// Returns the rows of the next page, if one is due. A page without rows only asks the core for live events.
+    /// Returns the rows of the next page, if one is due. A page without rows only asks the core for
+    /// live events.
     pub(super) fn select_page(
         &self,
         range: &JobRange,
@@ -141,8 +144,9 @@ impl KeyBatch {
         if self.is_aborted {
             return None;
         }
-        // If more than a few keys fail in a way that suggests an outage, the destination is assumed to be down. No further key begins
-        // then, because the job would be obliged to finish it.
+        // If more than a few keys fail in a way that suggests an outage, the destination is assumed
+        // to be down. No further key begins then, because the job would be obliged to
+        // finish it.
         let keys_seeing_outage = self.retries().filter(|retry| retry.attempts.is_outage).count();
         let is_outage = keys_seeing_outage > MAX_ISOLATED_FAILING_KEYS;
         let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
@@ -151,8 +155,8 @@ impl KeyBatch {
         let mut needs_catch_up = false;
         let unfinished = self.unfinished.iter().filter_map(|key| self.replays.get(key));
         for (index, replay) in unfinished.enumerate() {
-            // The first key may begin even if the list of rejected rows is full. That list shrinks only when the cursor moves, and the
-            // cursor waits for this key.
+            // The first key may begin even if the list of rejected rows is full. That list shrinks
+            // only when the cursor moves, and the cursor waits for this key.
             let may_begin =
                 !is_outage && budget.allows_paced_rows() && (has_room_for_rejections || index == 0);
             if !may_begin && !range.has_begun(replay.number()) {
@@ -166,8 +170,8 @@ impl KeyBatch {
         (needs_catch_up || !rows.is_empty()).then_some(rows)
     }
 
-    /// Returns the last key such that the keys from `first_key` through it have at most `max_events` rows in total. The
-    /// result is at least `first_key`.
+    /// Returns the last key such that the keys from `first_key` through it have at most
+    /// `max_events` rows in total. The result is at least `first_key`.
     pub(super) fn last_key_within(&self, first_key: i64, max_events: usize) -> i64 {
         let mut last_key = first_key;
         let mut total = 0;
@@ -223,7 +227,8 @@ impl KeyBatch {
                 // A noted live event can be older than the first row that the job selects.
                 Some(read) if read.place < replay.key().first_place => RowState::Unselected,
                 Some(read) => {
-                    // A noted event's place is unknown until its row is read, so store the place in the key's next row, which this returns.
+                    // A noted event's place is unknown until its row is read, so store the place in
+                    // the key's next row, which this returns.
                     let row = replay.set_next_place(read.place);
                     let rejection = row.and_then(|row| range.earlier_rejection(row));
                     let sent = SentRow {
@@ -241,7 +246,8 @@ impl KeyBatch {
                         ticket: *last_ticket,
                         transaction: substitute_transaction(&read, range.job()),
                         event: read.event,
-                        // A row is omitted if it was rejected before, or if the job has given up on its key. The core does not send it,
+                        // A row is omitted if it was rejected before, or if the job has given up on
+                        // its key. The core does not send it,
                         // but still routes it, so that the job learns which destination lacks it.
                         is_omitted: rejection.is_some() || replay.stop_cause().is_some(),
                     });
@@ -253,7 +259,8 @@ impl KeyBatch {
         }
         pacing.on_read(read_count, requested_keys.len(), paced_count, now);
 
-        // `page.ended` lists the keys whose known rows are all sent. The core answers each with the live events that it has noted.
+        // `page.ended` lists the keys whose known rows are all sent. The core answers each with the
+        // live events that it has noted.
         for replay in self.replays.values_mut().filter(|replay| replay.needs_catch_up()) {
             replay.on_catch_up_requested();
             page.ended.extend(replay.key().ordering_key);
@@ -350,7 +357,8 @@ impl KeyBatch {
         }
         if replay.is_finished() {
             let was_unfinished = self.unfinished.remove(&key);
-            // If the next batch lists more rows of this key, the core must keep noting its live events.
+            // If the next batch lists more rows of this key, the core must keep noting its live
+            // events.
             if was_unfinished && !replay.has_later_rows() {
                 self.keys_to_unwatch.extend(replay.key().ordering_key);
             }
@@ -358,8 +366,9 @@ impl KeyBatch {
     }
 }
 
-/// Schedules a retry after a key's failed attempt, or gives up on the key. The share of failing keys helps to recognize an outage,
-/// during which failures do not count toward the limit on attempts.
+/// Schedules a retry after a key's failed attempt, or gives up on the key. The share of failing
+/// keys helps to recognize an outage, during which failures do not count toward the limit on
+/// attempts.
 fn retry_or_stop(
     replay: &mut KeyReplay,
     attempt: FailedAttempt,
@@ -386,8 +395,9 @@ fn retry_or_stop(
     }
 }
 
-/// Stands in for a row's original transaction, whose commit time and position are only in the WAL. It uses the row's creation time
-/// or else the time of the resend request, and the WAL position at that request.
+/// Stands in for a row's original transaction, whose commit time and position are only in the WAL.
+/// It uses the row's creation time or else the time of the resend request, and the WAL position at
+/// that request.
 fn substitute_transaction(row: &ReadRow, job: &ResendJob) -> Transaction {
     let commit_time_micros = row.event.created_at_micros().unwrap_or(job.asked_at.as_micros());
     Transaction { xid: row.xid, commit_lsn: job.lsn, commit_time_micros }

@@ -1,4 +1,5 @@
-//! Tracks, for one ordering key, which destinations a resend may leave with an old event as the last one that they received.
+//! Tracks, for one ordering key, which destinations a resend may leave with an old event as the
+//! last one that they received.
 //!
 //! A resend *rewinds* a key at a destination when an old event arrives there. The key is
 //! *incomplete* at that destination if its newest events then fail to follow.
@@ -6,7 +7,8 @@
 use super::interface::ResendRow;
 use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
 
-/// How many destinations are tracked for one key. Any further ones count as a single unknown destination.
+/// How many destinations are tracked for one key. Any further ones count as a single unknown
+/// destination.
 const MAX_DESTINATIONS: usize = 64;
 
 /// What each destination has received of one key, and what it lacks.
@@ -24,7 +26,8 @@ struct DestinationState {
     last_arrival: LastArrival,
     /// The place of the last row that the destination acknowledged.
     acknowledged_place: Option<i64>,
-    /// The events after that row that the destination will not receive: the ID of the first, the place of the last, and the cause.
+    /// The events after that row that the destination will not receive: the ID of the first, the
+    /// place of the last, and the cause.
     missing: Option<MissingEvents>,
 }
 
@@ -38,7 +41,8 @@ enum LastArrival {
 }
 
 impl Completeness {
-    /// The state of a key that may already be rewound anywhere, such as after a restart. It is known to lack `missing`.
+    /// The state of a key that may already be rewound anywhere, such as after a restart. It is
+    /// known to lack `missing`.
     pub(super) fn resumed(missing: &[MissingEvents]) -> Self {
         let destinations = missing.iter().map(|events| DestinationState {
             name: events.destination.clone(),
@@ -53,29 +57,34 @@ impl Completeness {
         self.update(destination, |state| state.last_arrival = LastArrival::Resent);
     }
 
-    /// Records that the destination has acknowledged a live event, so that the key is no longer rewound there.
+    /// Records that the destination has acknowledged a live event, so that the key is no longer
+    /// rewound there.
     pub(super) fn on_live_ack(&mut self, destination: &str) {
         self.update(Some(destination), |state| {
-            // Beyond `MAX_DESTINATIONS`, `update` passes the state of the unknown destination. That state stays as it is, because it can
-            // stand for several destinations, and only one of them has received the live event.
+            // Beyond `MAX_DESTINATIONS`, `update` passes the state of the unknown destination. That
+            // state stays as it is, because it can stand for several destinations, and
+            // only one of them has received the live event.
             if state.name.is_some() {
                 state.last_arrival = LastArrival::Live;
             }
         });
     }
 
-    /// Records that the resend has given up on the key's remaining rows. If the key is rewound at any destination, it then counts as
-    /// rewound even where nothing has arrived, because one consumer often reads several destinations.
+    /// Records that the resend has given up on the key's remaining rows. If the key is rewound at
+    /// any destination, it then counts as rewound even where nothing has arrived, because one
+    /// consumer often reads several destinations.
     pub(super) fn on_stop(&mut self) {
         if self.destinations.iter().any(|state| state.last_arrival == LastArrival::Resent) {
             self.assumes_rewound = true;
         }
     }
 
-    /// Records that the destination has acknowledged `row`, which supersedes the earlier rows that it lacks.
+    /// Records that the destination has acknowledged `row`, which supersedes the earlier rows that
+    /// it lacks.
     pub(super) fn on_acknowledged(&mut self, destination: Option<&str>, row: &ResendRow) {
-        // A row that was deleted before it could be resent cannot be routed, so `on_missing` may have recorded it under the unknown
-        // destination. This newer row supersedes it, whichever destination has acknowledged it.
+        // A row that was deleted before it could be resent cannot be routed, so `on_missing` may
+        // have recorded it under the unknown destination. This newer row supersedes it,
+        // whichever destination has acknowledged it.
         for unknown in self.destinations.iter_mut().filter(|state| state.name.is_none()) {
             unknown.missing.take_if(|missing| missing.cause == IncompleteCause::Deleted);
         }
@@ -98,8 +107,8 @@ impl Completeness {
                 state.add_missing(row, cause);
             }
         }
-        // A deleted row has no destination, so the loop above has added it to all destinations seen so far. It is recorded under the
-        // unknown destination only if there are none.
+        // A deleted row has no destination, so the loop above has added it to all destinations seen
+        // so far. It is recorded under the unknown destination only if there are none.
         if cause != IncompleteCause::Deleted || self.destinations.is_empty() {
             self.update(destination, |state| state.add_missing(row, cause));
         }
@@ -113,9 +122,10 @@ impl Completeness {
             .filter_map(|state| state.missing.as_ref())
     }
 
-    /// Returns whether this resend has delivered the events that an `earlier` one left missing, and lacks nothing newer at their
-    /// destination. If that destination is unknown, no destination may lack events, and at least one must have acknowledged a
-    /// row at or after `earlier.place`, the end of the missing events.
+    /// Returns whether this resend has delivered the events that an `earlier` one left missing, and
+    /// lacks nothing newer at their destination. If that destination is unknown, no destination
+    /// may lack events, and at least one must have acknowledged a row at or after
+    /// `earlier.place`, the end of the missing events.
     pub(super) fn covers(&self, earlier: &MissingEvents) -> bool {
         let mut relevant = self
             .destinations
@@ -143,7 +153,8 @@ impl Completeness {
             name = None;
         }
         if !self.is_tracked(name) {
-            // Avoid spare capacity to save memory: a resend tracks thousands of keys at once, and most have only one destination.
+            // Avoid spare capacity to save memory: a resend tracks thousands of keys at once, and
+            // most have only one destination.
             self.destinations.reserve_exact(1);
             self.destinations.push(DestinationState {
                 name: name.map(str::to_owned),
@@ -161,14 +172,15 @@ impl DestinationState {
         self.acknowledged_place.is_some_and(|acknowledged| acknowledged >= place)
     }
 
-    /// Extends the missing events to `row`. They are stored as the ID of the first one that still exists, at which a later
-    /// resend must start, and the place that it must reach.
+    /// Extends the missing events to `row`. They are stored as the ID of the first one that still
+    /// exists, at which a later resend must start, and the place that it must reach.
     fn add_missing(&mut self, row: &ResendRow, cause: IncompleteCause) {
         let event = match self.missing.take() {
             Some(earlier) if earlier.cause != IncompleteCause::Deleted => earlier.event,
             _ => row.id.clone(),
         };
-        // A deleted row can never be resent, so a later resend must reach a place beyond it to complete the key.
+        // A deleted row can never be resent, so a later resend must reach a place beyond it to
+        // complete the key.
         let place =
             if cause == IncompleteCause::Deleted { row.place.saturating_add(1) } else { row.place };
         self.missing = Some(MissingEvents { destination: self.name.clone(), event, place, cause });

@@ -2,8 +2,9 @@
 //!
 //! A job sends rows in the order of their key's number, and then of their place.
 //!
-//! The stored form is a key and a place, whose extreme values have special meanings. This module converts between that form
-//! and [`JobCursor`], so that the rest of the machine need not know them.
+//! The stored form is a key and a place, whose extreme values have special meanings. This module
+//! converts between that form and [`JobCursor`], so that the rest of the machine need not know
+//! them.
 
 use crate::report::resend::ResendCursor;
 
@@ -65,7 +66,8 @@ impl JobCursor {
     }
 }
 
-/// Decodes a stored "last key", such as the last key that the job may have begun to send. Returns `None` if there is no such key.
+/// Decodes a stored "last key", such as the last key that the job may have begun to send. Returns
+/// `None` if there is no such key.
 pub(super) fn decode_last_key(stored: i64) -> Option<i64> {
     (stored != BEFORE_FIRST_KEY).then_some(stored)
 }

@@ -1,4 +1,5 @@
-//! Defines the steps that the resend state machine asks its worker to perform, and the results that the worker returns.
+//! Defines the steps that the resend state machine asks its worker to perform, and the results that
+//! the worker returns.
 
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -11,15 +12,17 @@ use crate::report::resend::ResendCursor;
 /// The most keys in one batch.
 pub const MAX_BATCH_KEYS: usize = 5000;
 
-/// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`,
-/// must be the next call.
+/// What the worker must do next. Each step names the machine's method that takes its result. That
+/// method, or `on_error`, must be the next call.
 ///
-/// `oid` identifies the outbox table. Two other fields make a step wait, and the step fails if that takes too long:
+/// `oid` identifies the outbox table. Two other fields make a step wait, and the step fails if that
+/// takes too long:
 ///
-/// - `xids` are the transactions of live events. The slot can stream a commit before other SQL sessions see it, so the step delays its
-///   query until these transactions are visible.
-/// - With `awaits_backlog`, the step waits after its query until the relay has delivered the table's current rows. This keeps the
-///   resend from overtaking rows that still await their first delivery.
+/// - `xids` are the transactions of live events. The slot can stream a commit before other SQL
+///   sessions see it, so the step delays its query until these transactions are visible.
+/// - With `awaits_backlog`, the step waits after its query until the relay has delivered the
+///   table's current rows. This keeps the resend from overtaking rows that still await their first
+///   delivery.
 #[derive(Debug)]
 pub enum ResendStep {
     /// Read the stored job and the incomplete keys, and call `on_loaded`.
@@ -35,11 +38,11 @@ pub enum ResendStep {
     ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
     /// Read as many of these rows as fit into a page, and call `on_read`.
     Read { oid: u32, rows: Vec<ResendRow>, xids: Vec<u32> },
-    /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`. If no job is running, it is `None`,
-    /// and only the edits are stored.
+    /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`.
+    /// If no job is running, it is `None`, and only the edits are stored.
     Save(Option<Box<ResendJob>>, Vec<IncompleteEdit>),
-    /// Wait until this time, if any. Stop waiting to call `on_report` if the core reports on resent events, or `on_wake` if a command
-    /// notifies the relay of a request.
+    /// Wait until this time, if any. Stop waiting to call `on_report` if the core reports on resent
+    /// events, or `on_wake` if a command notifies the relay of a request.
     Wait(Option<Instant>),
 }
 
@@ -58,7 +61,8 @@ pub struct ResendLimits {
 pub struct SelectedTable {
     /// The table's OID and name, and the SQL expressions for a row's key and place.
     pub layout: TableLayout,
-    /// A hash of the settings of each of the table's routes, in order. A resumed job compares them to detect changed routes.
+    /// A hash of the settings of each of the table's routes, in order. A resumed job compares them
+    /// to detect changed routes.
     pub routes: Vec<u32>,
     /// Whether the job's filter selects every event of the table.
     pub has_all_rows: bool,
@@ -101,7 +105,8 @@ pub struct ReadRow {
     pub event: OutboxEvent,
     pub xid: u32,
     pub place: i64,
-    /// Whether `pgoutbox.parked` has the event, as parked, skipped or a dead letter. If a destination rejects such an event during
-    /// the resend, its key does not count as incomplete.
+    /// Whether `pgoutbox.parked` has the event, as parked, skipped or a dead letter. If a
+    /// destination rejects such an event during the resend, its key does not count as
+    /// incomplete.
     pub is_in_parking_table: bool,
 }

@@ -10,8 +10,8 @@
 //!   └──────────────────────────── the row settles, or the key is stopped ───────────────────────────┘
 //! ```
 //!
-//! A key is *stopped* when the job no longer retries it. It still goes through these phases: its remaining rows are routed but
-//! not sent, to learn which destinations lack them.
+//! A key is *stopped* when the job no longer retries it. It still goes through these phases: its
+//! remaining rows are routed but not sent, to learn which destinations lack them.
 //!
 //! The replay repeats the key's live events last; see [`CatchUp`].
 
@@ -42,25 +42,29 @@ pub(super) struct KeyReplay {
     /// How many of `rows` were listed from the table.
     listed_count: usize,
     settled_count: usize,
-    /// The states of the rows that were read but are not settled. They follow the settled ones in `rows`.
+    /// The states of the rows that were read but are not settled. They follow the settled ones in
+    /// `rows`.
     pending: VecDeque<RowState>,
     phase: KeyPhase,
     catch_up: CatchUp,
     stop: Option<KeyStop>,
-    /// Whether this key is already in [`ResendProgress::stopped`], the count of failed keys that the operator sees. A key is added
-    /// at its first schema violation, although its remaining rows are still sent.
+    /// Whether this key is already in [`ResendProgress::stopped`], the count of failed keys that
+    /// the operator sees. A key is added at its first schema violation, although its remaining
+    /// rows are still sent.
     is_counted_as_stopped: bool,
     completeness: Completeness,
 }
 
-/// Which of a key's events a replay covers. A key with many rows spans several batches, and has one replay in each.
+/// Which of a key's events a replay covers. A key with many rows spans several batches, and has one
+/// replay in each.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplayScope {
     /// An earlier batch has settled the key's first rows.
     pub(super) has_earlier_rows: bool,
     /// The next batch lists more rows of the key.
     pub(super) has_later_rows: bool,
-    /// The job was started with `--only`, so it sends just the selected events, and repeats no live events.
+    /// The job was started with `--only`, so it sends just the selected events, and repeats no
+    /// live events.
     pub(super) is_selection_only: bool,
 }
 
@@ -97,8 +101,8 @@ enum CatchUp {
     Needed,
     /// The core has been asked. If it reports events, the state returns to `Needed`.
     Requested,
-    /// The core has reported no new live event, so any later one arrives after all resent rows. If a row must be sent again, the
-    /// state returns to `Needed`.
+    /// The core has reported no new live event, so any later one arrives after all resent rows. If
+    /// a row must be sent again, the state returns to `Needed`.
     Done,
 }
 
@@ -108,12 +112,14 @@ pub(super) enum RowState {
     InFlight,
     Reported {
         outcome: Box<ResendOutcome>,
-        /// Whether a rejection of this row is acceptable, and does not make the key incomplete. That is so if the event is stored
-        /// as parked, skipped or a dead letter, or if its route discards rejected events.
+        /// Whether a rejection of this row is acceptable, and does not make the key incomplete.
+        /// That is so if the event is stored as parked, skipped or a dead letter, or if
+        /// its route discards rejected events.
         is_optional: bool,
     },
     Deleted,
-    /// The core noted the row as a live event, but it is older than the key's first selected row, so it is not resent.
+    /// The core noted the row as a live event, but it is older than the key's first selected row,
+    /// so it is not resent.
     Unselected,
 }
 
@@ -151,7 +157,8 @@ impl KeyReplay {
         }
     }
 
-    /// A replay that is finished from the start, because its key has parked events that it must not overtake.
+    /// A replay that is finished from the start, because its key has parked events that it must not
+    /// overtake.
     pub(super) fn left_out(key: ResendKey, scope: ReplayScope) -> Self {
         Self {
             catch_up: CatchUp::Disabled,
@@ -246,7 +253,8 @@ impl KeyReplay {
         unread.get(..count).unwrap_or_default()
     }
 
-    /// Sets the place of the next row to read, and returns that row. A live event's place is unknown until it is read.
+    /// Sets the place of the next row to read, and returns that row. A live event's place is
+    /// unknown until it is read.
     pub(super) fn set_next_place(&mut self, place: i64) -> Option<&ResendRow> {
         let index = self.next_index();
         let row = self.rows.get_mut(index)?;
@@ -259,14 +267,15 @@ impl KeyReplay {
         self.pending.push_back(state);
     }
 
-    /// Records the outcome of the row at `index`. The caller must then call [`Self::settle`]. With `is_optional`, a
-    /// rejection of the row does not make the key incomplete.
+    /// Records the outcome of the row at `index`. The caller must then call [`Self::settle`]. With
+    /// `is_optional`, a rejection of the row does not make the key incomplete.
     pub(super) fn on_outcome(&mut self, index: usize, outcome: ResendOutcome, is_optional: bool) {
         // A retried row is the only one in flight, so it leaves nothing to drain.
         if outcome.pauses_key && matches!(self.phase, KeyPhase::Sending) {
             self.phase = KeyPhase::Draining;
         }
-        // Even a failed attempt may have reached the destination, whose last record of this key would then be this old event.
+        // Even a failed attempt may have reached the destination, whose last record of this key
+        // would then be this old event.
         if outcome.may_have_arrived {
             self.completeness.on_arrival(outcome.destination.as_deref());
         }
@@ -292,8 +301,9 @@ impl KeyReplay {
             return;
         }
 
-        // A live event may already be among the listed rows. Only the events after the last such one are appended. Until they are read
-        // from the table, they borrow the place of the last known row.
+        // A live event may already be among the listed rows. Only the events after the last such
+        // one are appended. Until they are read from the table, they borrow the place of
+        // the last known row.
         let known_ids: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
         let last_known = events.iter().rposition(|event| known_ids.contains(&event.id));
         let first_new = last_known.map_or(0, |index| index + 1);
@@ -303,9 +313,11 @@ impl KeyReplay {
         }
     }
 
-    /// Settles the leading rows, and counts them in `progress`. Once nothing is in flight, all other rows become unread again.
+    /// Settles the leading rows, and counts them in `progress`. Once nothing is in flight, all
+    /// other rows become unread again.
     ///
-    /// If the first of those has failed, returns its failure. The caller must then schedule a retry or stop the key.
+    /// If the first of those has failed, returns its failure. The caller must then schedule a retry
+    /// or stop the key.
     pub(super) fn settle(&mut self, progress: &mut ResendProgress) -> Option<FailedAttempt> {
         while self.try_settle_first(progress) {
             if matches!(self.phase, KeyPhase::Retrying(_)) {
@@ -319,8 +331,9 @@ impl KeyReplay {
             self.phase = KeyPhase::Sending;
         }
 
-        // Nothing is in flight, so any row that is still pending has failed, was withheld, or follows such a row. Removing these
-        // rows from `pending` makes them unread, so that they are sent again.
+        // Nothing is in flight, so any row that is still pending has failed, was withheld, or
+        // follows such a row. Removing these rows from `pending` makes them unread, so that
+        // they are sent again.
         let mut to_repeat = std::mem::take(&mut self.pending);
         let Some(RowState::Reported { outcome, .. }) = to_repeat.pop_front() else { return None };
         if self.catch_up == CatchUp::Done {
@@ -350,7 +363,8 @@ impl KeyReplay {
                     let reason = stop_failure.as_ref().unwrap_or(reason);
                     progress.add_not_sent(log_not_sent(&row.id, reason));
 
-                    // A key with schema violations is reported to the operator as stopped, but only once.
+                    // A key with schema violations is reported to the operator as stopped, but only
+                    // once.
                     if *rejection == ResendRejection::SchemaViolation
                         && self.key.ordering_key.is_some()
                         && !self.is_counted_as_stopped
@@ -378,11 +392,13 @@ impl KeyReplay {
     pub(super) fn stop(&mut self, cause: IncompleteCause, failure: Failure) {
         self.stop = Some(KeyStop { cause, unreported_failure: Some(failure) });
         self.phase = KeyPhase::Sending;
-        // If one destination is left on an old event, the key now also counts as incomplete at the others that lack some of its rows.
+        // If one destination is left on an old event, the key now also counts as incomplete at the
+        // others that lack some of its rows.
         self.completeness.on_stop();
     }
 
-    /// Decides whether the key continues after this finished replay. A stopped key does not, so its later rows are missing.
+    /// Decides whether the key continues after this finished replay. A stopped key does not, so its
+    /// later rows are missing.
     pub(super) fn conclude(&mut self) -> ReplayEnd {
         if self.scope.has_later_rows
             && let Some(last) = self.rows.last()
@@ -396,35 +412,42 @@ impl KeyReplay {
         ReplayEnd::KeyEnds
     }
 
-    /// Returns the place to store as the job's cursor, or `None` if the cursor cannot move into this key.
+    /// Returns the place to store as the job's cursor, or `None` if the cursor cannot move into
+    /// this key.
     ///
-    /// A restart repeats only the rows after the cursor, so the place is just before the first unsettled row. Even if all rows are
-    /// settled, it stays before the last listed row. This key may still have live events to repeat, and a restart would not find
-    /// the key unless it has a row after the cursor.
+    /// A restart repeats only the rows after the cursor, so the place is just before the first
+    /// unsettled row. Even if all rows are settled, it stays before the last listed row. This
+    /// key may still have live events to repeat, and a restart would not find the key unless it
+    /// has a row after the cursor.
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
         let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
-        // The cursor stays out of a stopped key, and out of a key that a restart would repeat from its first row anyway.
+        // The cursor stays out of a stopped key, and out of a key that a restart would repeat from
+        // its first row anyway.
         if self.stop.is_some() || first_repeated.place <= self.key.first_place {
             return None;
         }
         Some(first_repeated.place - 1)
     }
 
-    /// Returns whether this finished replay has delivered the events that an incomplete key's `entry` records as missing.
+    /// Returns whether this finished replay has delivered the events that an incomplete key's
+    /// `entry` records as missing.
     pub(super) fn repairs(&self, entry: &IncompleteEntry) -> bool {
-        // An entry without a key stands for a whole table, which the replay of one key cannot repair.
+        // An entry without a key stands for a whole table, which the replay of one key cannot
+        // repair.
         let Some(key) = &entry.key else { return false };
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
-            // If the entry names a destination, `covers` below checks that this destination has acknowledged enough. Otherwise the
-            // replay must also have started early enough: it includes the first missing event, or continues an earlier batch.
+            // If the entry names a destination, `covers` below checks that this destination has
+            // acknowledged enough. Otherwise the replay must also have started early
+            // enough: it includes the first missing event, or continues an earlier batch.
             missing.destination.is_some()
                 || self.scope.has_earlier_rows
                 || self.has_event(&missing.event)
         } else {
-            // The entry may still concern this key, whose number changes if other columns are configured as the ordering key. It does
-            // if this replay has both the entry's first missing event and the place of its last one.
+            // The entry may still concern this key, whose number changes if other columns are
+            // configured as the ordering key. It does if this replay has both the
+            // entry's first missing event and the place of its last one.
             let has_last_place =
                 self.rows.binary_search_by_key(&missing.place, |row| row.place).is_ok();
             has_last_place && self.has_event(&missing.event)

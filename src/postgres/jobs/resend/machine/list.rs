@@ -1,4 +1,5 @@
-//! Keeps the resend state machine's copy of the incomplete keys, and the edits to them that are not stored yet.
+//! Keeps the resend state machine's copy of the incomplete keys, and the edits to them that are not
+//! stored yet.
 //!
 //! Edits are stored in the same transaction as the job's cursor.
 
@@ -62,7 +63,8 @@ impl IncompleteList {
         }
     }
 
-    /// Removes a key whose destination has acknowledged a live event, which is newer than any resent one.
+    /// Removes a key whose destination has acknowledged a live event, which is newer than any
+    /// resent one.
     pub(super) fn on_live_ack(&mut self, key: u64, destination: &str) {
         self.remove(|entry| {
             entry.missing.destination.as_deref() == Some(destination)
@@ -70,7 +72,8 @@ impl IncompleteList {
         });
     }
 
-    /// Returns the hashes of the keys that a live event can complete, each with the destination that it must reach.
+    /// Returns the hashes of the keys that a live event can complete, each with the destination
+    /// that it must reach.
     pub(super) fn awaiting_live_events(&self) -> Vec<(u64, String)> {
         self.entries
             .iter()

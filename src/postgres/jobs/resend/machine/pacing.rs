@@ -1,7 +1,8 @@
 //! Limits the resent events in flight, so that live events wait only briefly behind them.
 //!
-//! A resend job first sends the rows that it has selected for a key. These are *paced*: they obey the rate limit and the *depth*, a limit
-//! on one key's events in flight that adapts to the destination's latency.
+//! A resend job first sends the rows that it has selected for a key. These are *paced*: they obey
+//! the rate limit and the *depth*, a limit on one key's events in flight that adapts to the
+//! destination's latency.
 //!
 //! The job then repeats the key's live events. These repeats are not paced, because the core may be
 //! holding back the key's further live events until the repeats are sent.
@@ -25,7 +26,8 @@ const INITIAL_DEPTH: usize = 16;
 const DEFAULT_CONCURRENCY: usize = 32;
 /// Under a rate limit, each second's events are spread over this many pages.
 const PAGES_PER_SECOND: usize = 4;
-/// While over half of the allowed events are in flight, pages are read at this interval instead of after each acknowledgement.
+/// While over half of the allowed events are in flight, pages are read at this interval instead of
+/// after each acknowledgement.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The limits of one resend job, and its events in flight.
@@ -115,7 +117,8 @@ impl Pacing {
         self.rate_due.max(self.last_read_at + delay)
     }
 
-    /// Returns the limits for the next page. They allow no events while more than one page's worth of bytes is in flight.
+    /// Returns the limits for the next page. They allow no events while more than one page's worth
+    /// of bytes is in flight.
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
         let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
         let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);
@@ -128,13 +131,15 @@ impl Pacing {
         }
     }
 
-    /// Returns the limit on paced events in flight across all keys: the depth of one key, plus `MIN_DEPTH` events for each request
-    /// that the destination takes in parallel. Those requests thus stay busy even when a high latency has reduced the depth.
+    /// Returns the limit on paced events in flight across all keys: the depth of one key, plus
+    /// `MIN_DEPTH` events for each request that the destination takes in parallel. Those
+    /// requests thus stay busy even when a high latency has reduced the depth.
     fn max_paced_events(&self) -> usize {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
 
-    /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count against the rate limit.
+    /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count
+    /// against the rate limit.
     pub(super) fn on_read(&mut self, read: usize, wanted: usize, paced: usize, now: Instant) {
         // The estimate drops to the rows that fit, and doubles if all of them did.
         self.page_rows =
@@ -158,7 +163,8 @@ impl Pacing {
         self.bytes_in_flight -= bytes;
     }
 
-    /// Adapts the depth to an event's latency. `concurrency` is the sink's number of parallel requests, if it reports one.
+    /// Adapts the depth to an event's latency. `concurrency` is the sink's number of parallel
+    /// requests, if it reports one.
     pub(super) fn on_acknowledged(&mut self, latency: Duration, concurrency: Option<usize>) {
         let depth = if latency > TARGET_LATENCY { self.depth - 1 } else { self.depth + 1 };
         self.depth = depth.min(self.max_events).max(MIN_DEPTH);

@@ -12,7 +12,8 @@
 //! An earlier release stores `started` only after sending, so further keys may have begun.
 //! `layout.is_lagging` is set until this relay has found and reserved those keys.
 //!
-//! [`tables`] moves the range from table to table, and [`entries`] records the keys that it leaves incomplete.
+//! [`tables`] moves the range from table to table, and [`entries`] records the keys that it leaves
+//! incomplete.
 
 mod entries;
 mod tables;
@@ -39,8 +40,9 @@ use crate::report::resend::ResendCursor;
 #[derive(Debug)]
 pub(super) struct JobRange {
     job: ResendJob,
-    /// What is stored beside the cursor: the table and routes that it refers to, and the undelivered events of the open range. This is
-    /// the working copy, which replaces `job.layout` when the job is stored.
+    /// What is stored beside the cursor: the table and routes that it refers to, and the
+    /// undelivered events of the open range. This is the working copy, which replaces
+    /// `job.layout` when the job is stored.
     layout: ResendLayout,
     /// The last key of the current table of which an event may have been sent.
     last_begun_key: Option<i64>,
@@ -48,7 +50,8 @@ pub(super) struct JobRange {
     must_save: bool,
     /// The failure that kept a canceled job from completing its begun keys.
     cancellation_failure: Option<String>,
-    /// The slot of the relay that runs the job. It identifies that relay's entries in the list of incomplete keys.
+    /// The slot of the relay that runs the job. It identifies that relay's entries in the list of
+    /// incomplete keys.
     slot: String,
     /// The current table, and those that follow it.
     tables: VecDeque<SelectedTable>,
@@ -89,8 +92,8 @@ impl JobRange {
         &self.job
     }
 
-    /// Returns the job as it must be stored. The layout gets a copy of the position, which later reveals whether an earlier
-    /// release has advanced the job without updating the layout.
+    /// Returns the job as it must be stored. The layout gets a copy of the position, which later
+    /// reveals whether an earlier release has advanced the job without updating the layout.
     pub(super) fn stored_form(&self) -> ResendJob {
         let layout = ResendLayout {
             cursor: self.job.progress.cursor.clone(),
@@ -155,13 +158,15 @@ impl JobRange {
         }
     }
 
-    /// Reserves the keys that an earlier release may have begun, and treats them as begun. Does nothing if no such release ran the job.
+    /// Reserves the keys that an earlier release may have begun, and treats them as begun. Does
+    /// nothing if no such release ran the job.
     ///
     /// `last_key` is the last key of the next batch. The earlier release can have got as far as the
     /// end of the first batch that has keys beyond `started`.
     pub(super) fn extend_inherited_range(&mut self, last_key: i64) {
         if self.layout.is_lagging {
-            // If this batch ends at or before `started`, the batch after it may have begun too, so the flag stays set.
+            // If this batch ends at or before `started`, the batch after it may have begun too, so
+            // the flag stays set.
             self.layout.is_lagging = self.is_reserved(last_key);
             self.last_begun_key = Some(last_key);
             self.reserve(last_key);
@@ -182,8 +187,9 @@ impl JobRange {
         }
     }
 
-    /// Moves the cursor to `place` within an unfinished key. The layout remembers that key and its undelivered events so far, so that
-    /// they can still be recorded as incomplete after a restart.
+    /// Moves the cursor to `place` within an unfinished key. The layout remembers that key and its
+    /// undelivered events so far, so that they can still be recorded as incomplete after a
+    /// restart.
     pub(super) fn checkpoint(&mut self, replay: &KeyReplay, place: i64) {
         self.set_cursor(JobCursor::Within { key: replay.number(), place });
         if replay.key().ordering_key.is_some() {
@@ -216,8 +222,9 @@ impl JobRange {
         }
     }
 
-    /// Stores a rejection, so that the row is omitted after a restart. A receiver that deduplicates could otherwise accept the
-    /// row at the second attempt, but discard the key's later events as duplicates. It would be left with an old event.
+    /// Stores a rejection, so that the row is omitted after a restart. A receiver that deduplicates
+    /// could otherwise accept the row at the second attempt, but discard the key's later events
+    /// as duplicates. It would be left with an old event.
     pub(super) fn add_rejection(&mut self, row: RejectedRow) {
         self.layout.rejected.insert(row);
         self.must_save = true;
@@ -229,17 +236,20 @@ impl JobRange {
 
     /// Returns the stored rejection of `row`, if there is one.
     pub(super) fn earlier_rejection(&self, row: &ResendRow) -> Option<&RejectedRow> {
-        // `is_discarded` is the last field in the sort order, so a search from `false` finds the row with either value.
+        // `is_discarded` is the last field in the sort order, so a search from `false` finds the
+        // row with either value.
         let lower_bound =
             RejectedRow { key: row.key, place: row.place, id: row.id.clone(), is_discarded: false };
         let found = self.layout.rejected.range(lower_bound..).next()?;
         let is_same_row = found.key == row.key && found.place == row.place && found.id == row.id;
-        // The sabotage forgets the stored rejections, so that their rows are sent again after a restart.
+        // The sabotage forgets the stored rejections, so that their rows are sent again after a
+        // restart.
         (is_same_row && !sabotage::active(Fault::RetryRejected)).then_some(found)
     }
 
-    /// Advances `replay` past its leading rows that have a final outcome, and counts them in the job's progress. If the next row has
-    /// failed and nothing is in flight, returns its failure. The caller must then schedule a retry or give up on the key.
+    /// Advances `replay` past its leading rows that have a final outcome, and counts them in the
+    /// job's progress. If the next row has failed and nothing is in flight, returns its
+    /// failure. The caller must then schedule a retry or give up on the key.
     pub(super) fn settle_rows(&mut self, replay: &mut KeyReplay) -> Option<FailedAttempt> {
         replay.settle(&mut self.job.progress)
     }
@@ -266,13 +276,15 @@ impl JobRange {
         self.cancellation_failure = Some(failure.to_string());
     }
 
-    /// Records the table as incomplete, because a canceled job cannot read the rows of its unfinished keys.
+    /// Records the table as incomplete, because a canceled job cannot read the rows of its
+    /// unfinished keys.
     pub(super) fn abandon_unfinished_keys(&mut self, list: &mut IncompleteList) {
         self.record_incomplete_table(IncompleteCause::Canceled, list);
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
-    /// Records the end of the job. If a cancellation could not complete its keys, the cause is kept as the wait reason.
+    /// Records the end of the job. If a cancellation could not complete its keys, the cause is kept
+    /// as the wait reason.
     pub(super) fn end_job(&mut self, list: &IncompleteList, now: Timestamp) {
         if let Some(failure) = &self.cancellation_failure {
             warn!(

@@ -7,8 +7,9 @@
 //!     └────────────────── the batch was aborted ─────┘
 //! ```
 //!
-//! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job ends when `FindKeys` has no
-//! table left, or when it is canceled and has dealt with its unfinished keys.
+//! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job
+//! ends when `FindKeys` has no table left, or when it is canceled and has dealt with its unfinished
+//! keys.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -41,7 +42,8 @@ pub(super) struct JobRun {
     pacing: Pacing,
     max_batch_keys: usize,
     save_at: Instant,
-    /// An estimate of the events per second: the events read so far, halved after each save interval.
+    /// An estimate of the events per second: the events read so far, halved after each save
+    /// interval.
     recent_events: usize,
     /// How many queries have failed since the last page was read.
     failed_queries: u32,
@@ -88,7 +90,8 @@ impl JobRun {
         self.range.request_save();
     }
 
-    /// Returns what the job must do next. A save comes first if one is due or the job has ended, which makes `is_open` false.
+    /// Returns what the job must do next. A save comes first if one is due or the job has ended,
+    /// which makes `is_open` false.
     pub(super) fn next_step(
         &mut self,
         incomplete_list: &mut IncompleteList,
@@ -133,8 +136,9 @@ impl JobRun {
                 ResendStep::Watch(keys.iter().filter_map(|key| key.ordering_key).collect())
             }
             JobPhase::ListRows(keys, watched) => {
-                // The core has not noted the events that it sent before the watch began, so the query must find their rows. It
-                // waits for their transactions, because a slot can stream a commit before queries see it.
+                // The core has not noted the events that it sent before the watch began, so the
+                // query must find their rows. It waits for their transactions,
+                // because a slot can stream a commit before queries see it.
                 let mut xids = watched.recent_xids.clone();
                 // This sabotage omits the wait, so that the list can miss a key's newest rows.
                 if sabotage::active(Fault::ListBeforeVisible) {
@@ -153,21 +157,24 @@ impl JobRun {
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
 
-                // A key must be reserved before it is sent. One write reserves the keys for about one second of work. The sabotage
-                // omits that write, so that nothing shows after a crash which keys may be incomplete.
+                // A key must be reserved before it is sent. One write reserves the keys for about
+                // one second of work. The sabotage omits that write, so that
+                // nothing shows after a crash which keys may be incomplete.
                 if let Some(last) = rows.last()
                     && !self.range.is_reserved(last.key)
                     && !sabotage::active(Fault::SendUnreserved)
                 {
                     let events_per_second =
                         (self.recent_events + rows.len()).min(self.pacing.rate());
-                    // The keys from `last.key` through this one have at most that many rows together.
+                    // The keys from `last.key` through this one have at most that many rows
+                    // together.
                     let last_key_to_reserve = batch.last_key_within(last.key, events_per_second);
                     self.range.reserve(last_key_to_reserve);
                     return self.save_step(incomplete_list);
                 }
 
-                // These are the transactions of the noted live events. The read waits until queries see them, except with the sabotage.
+                // These are the transactions of the noted live events. The read waits until queries
+                // see them, except with the sabotage.
                 let mut xids = batch.begin_read(&rows);
                 if sabotage::active(Fault::ReadBeforeVisible) {
                     xids.clear();
@@ -197,7 +204,8 @@ impl JobRun {
         let is_canceled = range.job().is_canceled;
         // After `Describe`, there is a current table until the last one is finished.
         let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.table_oid().is_none();
-        // A canceled job gives up after several failed queries. It must know its current table, to record that as incomplete.
+        // A canceled job gives up after several failed queries. It must know its current table, to
+        // record that as incomplete.
         let is_table_unreadable =
             self.failed_queries >= MAX_ATTEMPTS_WHEN_CANCELED && range.has_stored_table();
 
@@ -209,7 +217,8 @@ impl JobRun {
         }
     }
 
-    /// Takes the result of `Describe`, and finds the job's position among `tables`. `database` identifies where their OIDs are valid.
+    /// Takes the result of `Describe`, and finds the job's position among `tables`. `database`
+    /// identifies where their OIDs are valid.
     pub(super) fn on_tables(
         &mut self,
         database: String,
@@ -220,9 +229,11 @@ impl JobRun {
         self.phase = JobPhase::FindKeys;
     }
 
-    /// Takes the next keys after the cursor, and starts a batch with them. If there are none, the table is finished.
+    /// Takes the next keys after the cursor, and starts a batch with them. If there are none, the
+    /// table is finished.
     pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, incomplete_list: &mut IncompleteList) {
-        // If the cursor is within a key that is not the first of `keys`, that key's remaining rows were deleted, so it is incomplete.
+        // If the cursor is within a key that is not the first of `keys`, that key's remaining rows
+        // were deleted, so it is incomplete.
         self.range.pass_key_if_deleted(keys.first().map(|first| first.key), incomplete_list);
         let Some(last) = keys.last() else {
             self.range.finish_table(incomplete_list);
@@ -234,7 +245,8 @@ impl JobRun {
 
         let batch_keys = self.leading_keys_for_batch(keys);
         if batch_keys.is_empty() {
-            // The job is canceled, and none of the remaining keys has begun. Move the cursor past the begun keys, so that the job can end.
+            // The job is canceled, and none of the remaining keys has begun. Move the cursor past
+            // the begun keys, so that the job can end.
             self.range.pass_begun_keys();
         } else {
             self.phase = JobPhase::Watch(batch_keys);
@@ -268,7 +280,8 @@ impl JobRun {
         }
     }
 
-    /// Starts a batch with the listed rows. `has_all_rows` is `false` if the list was cut off at its size limit.
+    /// Starts a batch with the listed rows. `has_all_rows` is `false` if the list was cut off at
+    /// its size limit.
     pub(super) fn on_rows(
         &mut self,
         rows: Vec<ResendRow>,
@@ -277,7 +290,8 @@ impl JobRun {
     ) {
         if let JobPhase::ListRows(keys, watched) = &mut self.phase {
             let keys = std::mem::take(keys);
-            // `watched.parked` has the keys that the batch must leave out, because it would overtake their held or parked events.
+            // `watched.parked` has the keys that the batch must leave out, because it would
+            // overtake their held or parked events.
             let batch = KeyBatch::new(
                 keys,
                 rows,
@@ -321,7 +335,8 @@ impl JobRun {
         }
     }
 
-    /// Handles a failed query. The table may have changed, so it is described again after a backoff.
+    /// Handles a failed query. The table may have changed, so it is described again after a
+    /// backoff.
     pub(super) fn on_error(&mut self, failure: &Failure, now: Instant) {
         if self.failed_queries == 0 {
             warn!(%failure, "cannot resend events; retrying");
@@ -335,8 +350,8 @@ impl JobRun {
         }
     }
 
-    /// Handles a successful save, and returns the job's state after it. `found` is the state that the stored job had before the save,
-    /// which shows whether an operator has canceled it.
+    /// Handles a successful save, and returns the job's state after it. `found` is the state that
+    /// the stored job had before the save, which shows whether an operator has canceled it.
     pub(super) fn on_saved(&mut self, found: JobState, now: Instant) -> JobState {
         self.range.on_saved();
         if now >= self.save_at {

@@ -2,8 +2,8 @@
 //! in the values that decide their destination. Each such value is a *part* ([`KeyPart`]): a
 //! column, or a member of a JSON document in a column.
 //!
-//! One statement does the counting, and it locks the table no more than any `SELECT` does. The groups are
-//! streamed, so the command's memory does not grow with the table.
+//! One statement does the counting, and it locks the table no more than any `SELECT` does. The
+//! groups are streamed, so the command's memory does not grow with the table.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ pub struct ResendTotals {
 }
 
 impl ResendTable {
-    /// Counts the selected rows, and calls `on_group` with a sample event and the size of each group.
+    /// Counts the selected rows, and calls `on_group` with a sample event and the size of each
+    /// group.
     ///
     /// The rows of a group are equal in `parts`. All other values of the sample event are NULL.
     pub async fn count(
@@ -40,11 +41,12 @@ impl ResendTable {
         mut on_group: impl FnMut(&OutboxEvent, u64),
     ) -> Result<ResendTotals, Failure> {
         let operation = format!("counting events in `{}`", self.table.name);
-        // `KeyColumns` normally describes an ordering key. It is used here because it can rebuild a row's columns from the values of
-        // its parts. `sufficient_parts` only decides whether a row has an ordering key, so its value does not matter here.
+        // `KeyColumns` normally describes an ordering key. It is used here because it can rebuild a
+        // row's columns from the values of its parts. `sufficient_parts` only decides
+        // whether a row has an ordering key, so its value does not matter here.
         let columns = KeyColumns { parts: self.readable_parts(parts), sufficient_parts: None };
-        // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
-        // server copy all of them to temporary files.
+        // If whole JSON documents are read, each row is returned as a group of one. Grouping by the
+        // documents would make the server copy all of them to temporary files.
         let reads_documents = parts.iter().any(|part| self.needs_whole_document(part, parts));
         let sql = if reads_documents {
             let group_size = "1";
@@ -61,7 +63,8 @@ impl ResendTable {
                     Failure::definite(format!("{operation}: unexpected query result"))
                 })
             };
-            // Column 0 is the size of this group. Columns 1 and 2 are totals for the whole table, which every row repeats.
+            // Column 0 is the size of this group. Columns 1 and 2 are totals for the whole table,
+            // which every row repeats.
             let events = number(0)?;
             totals.events += events;
             totals.matches = number(1)?;
@@ -90,10 +93,12 @@ impl ResendTable {
         readable
     }
 
-    /// Returns whether `part` is a JSON member whose whole column must be read, so that the router can extract it.
+    /// Returns whether `part` is a JSON member whose whole column must be read, so that the router
+    /// can extract it.
     ///
-    /// That is the case if the column is not `jsonb`, because one invalid document would fail the query. It is also the
-    /// case if `parts` includes a parent of the member, because a sample event cannot be built from both.
+    /// That is the case if the column is not `jsonb`, because one invalid document would fail the
+    /// query. It is also the case if `parts` includes a parent of the member, because a sample
+    /// event cannot be built from both.
     fn needs_whole_document(&self, part: &KeyPart, parts: &[KeyPart]) -> bool {
         if part.path.is_empty() {
             return false;
@@ -106,8 +111,8 @@ impl ResendTable {
         !is_jsonb || parts.iter().any(is_parent)
     }
 
-    /// Builds the query without its `GROUP BY`. Each result row has the expression `group_size`, the total of matching rows,
-    /// the total of matching keys, and then the values of `parts`.
+    /// Builds the query without its `GROUP BY`. Each result row has the expression `group_size`,
+    /// the total of matching rows, the total of matching keys, and then the values of `parts`.
     fn count_query(&self, parts: &[KeyPart], group_size: &str) -> String {
         let Self { key, place, condition, are_events, .. } = self;
         let table = self.table.name.sql();
@@ -115,7 +120,8 @@ impl ResendTable {
         let mut definitions = String::new();
         let mut names = String::new();
         for (index, part) in parts.iter().enumerate() {
-            // `output_text` formats the value as pgoutput would, so that the routes see the same text as for a streamed row.
+            // `output_text` formats the value as pgoutput would, so that the routes see the same
+            // text as for a streamed row.
             let value = output_text(&key_part_sql(&self.table.shape, part));
             // The column's own collation may treat texts as equal that the routes distinguish.
             definitions.push_str(&format!(", ({value}) COLLATE \"C\" AS value_{index}"));
@@ -123,8 +129,9 @@ impl ResendTable {
         }
 
         let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
-        // Without `--only`, each key is resent from its first matching row to its end. If the two conditions are equal, the filter
-        // already matches every event, so there are no later rows to add.
+        // Without `--only`, each key is resent from its first matching row to its end. If the two
+        // conditions are equal, the filter already matches every event, so there are no
+        // later rows to add.
         let adds_later_rows = !self.only && condition != are_events;
         let selected = if adds_later_rows {
             format!(
@@ -168,7 +175,8 @@ impl ResendTable {
     }
 }
 
-/// Returns the `GROUP BY` clause for this many value columns. Without any, it is empty, and all rows form one group.
+/// Returns the `GROUP BY` clause for this many value columns. Without any, it is empty, and all
+/// rows form one group.
 fn group_by(values: usize) -> String {
     if values == 0 {
         return String::new();

@@ -1,7 +1,8 @@
 //! Tests the pgoutput decoder with recorded streams and malformed messages.
 //!
-//! The streams were recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18. Version 19 has the same format as 18.
-//! Each line is one message in hex. Each stream is one transaction with an origin, a custom type and every kind of change.
+//! The streams were recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18.
+//! Version 19 has the same format as 18. Each line is one message in hex. Each stream is one
+//! transaction with an origin, a custom type and every kind of change.
 
 use super::*;
 use crate::primitives::lsn::Lsn;
@@ -15,7 +16,8 @@ const COMMIT_TIME_MICROS: i64 = 1_767_323_045_000_000;
 const TABLE_OID: u32 = 0x400a;
 /// The OID of the custom type `mood`.
 const MOOD_TYPE_OID: u32 = 0x4006;
-/// The bytes of an Insert, Update or Delete before its values: type, relation ID, tuple kind and column count.
+/// The bytes of an Insert, Update or Delete before its values: type, relation ID, tuple kind and
+/// column count.
 const ROW_HEADER_BYTES: usize = 8;
 
 fn decode_hex(line: &str) -> Bytes {
@@ -42,7 +44,8 @@ fn column(name: &str, type_oid: u32) -> Column {
     Column { name: name.to_owned(), type_oid }
 }
 
-/// Returns the messages that both recordings have between Begin and Commit. `row` is the Insert's unparsed row.
+/// Returns the messages that both recordings have between Begin and Commit. `row` is the Insert's
+/// unparsed row.
 fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
     vec![
         // This is the Origin message.
@@ -68,7 +71,8 @@ fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
         Message::Truncate { relation_ids: vec![TABLE_OID] },
         Message::Logical(LogicalMessage {
             is_transactional: true,
-            // A message's LSN is the end of its WAL record, which here is the start of the commit record.
+            // A message's LSN is the end of its WAL record, which here is the start of the commit
+            // record.
             lsn: commit_lsn,
             prefix: Bytes::from_static(b"pgoutbox"),
             content: Ok(Bytes::from_static(b"hello")),
@@ -76,7 +80,8 @@ fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
     ]
 }
 
-/// Asserts that `stream` decodes to the expected transaction. The other arguments are what the server assigned during the recording.
+/// Asserts that `stream` decodes to the expected transaction. The other arguments are what the
+/// server assigned during the recording.
 #[track_caller]
 fn assert_decodes_recording(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
     let commit_lsn: Lsn = commit_lsn.parse().unwrap();
@@ -112,7 +117,8 @@ fn an_inserted_row_is_not_copied() {
 #[test]
 fn a_message_truncated_anywhere_is_an_error() {
     for message in raw_messages(POSTGRESQL_18) {
-        // The decoder does not parse the values of an Insert, Update or Delete, so only their header is truncated.
+        // The decoder does not parse the values of an Insert, Update or Delete, so only their
+        // header is truncated.
         let checked_bytes =
             if b"IUD".contains(&message[0]) { ROW_HEADER_BYTES } else { message.len() };
         for length in 0..checked_bytes {
@@ -123,7 +129,8 @@ fn a_message_truncated_anywhere_is_an_error() {
 
 #[test]
 fn bytes_after_a_message_are_an_error() {
-    // These are Begin, Commit, Origin, Relation, Type, Truncate and Message. They have no row, so they are parsed to their end.
+    // These are Begin, Commit, Origin, Relation, Type, Truncate and Message. They have no row, so
+    // they are parsed to their end.
     for kind in b"BCORYTM" {
         let mut message = recorded_message(*kind).to_vec();
         message.push(0);

@@ -1,7 +1,9 @@
-//! Derives a table's *coverage* from the system catalogs: which of its rows and columns a publication streams.
+//! Derives a table's *coverage* from the system catalogs: which of its rows and columns a
+//! publication streams.
 //!
-//! `facts.sql` takes a list of *requested* tables, and returns one row for each of them and for each of their inheritance
-//! children. The query only collects facts. The rules are in Rust, so that they can be tested without a server.
+//! `facts.sql` takes a list of *requested* tables, and returns one row for each of them and for
+//! each of their inheritance children. The query only collects facts. The rules are in Rust, so
+//! that they can be tested without a server.
 
 #[cfg(test)]
 mod tests;
@@ -18,11 +20,14 @@ const FACTS_SQL: &str = include_str!("facts.sql");
 /// A row of `facts.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct RelationFacts {
-    /// The position, in the list of requested tables, of this table or of the one that it inherits from.
+    /// The position, in the list of requested tables, of this table or of the one that it inherits
+    /// from.
     pub(super) index: usize,
-    /// The name of the inheritance child that this row describes, or `None` if the row describes the requested table itself.
+    /// The name of the inheritance child that this row describes, or `None` if the row describes
+    /// the requested table itself.
     pub(super) child: Option<TableName>,
-    /// The publication, and its entries for this table, its ancestors and its inheritance children.
+    /// The publication, and its entries for this table, its ancestors and its inheritance
+    /// children.
     family: Family,
     /// The table itself, and its partitions at any depth.
     partition_tree: Vec<PartitionTreeNode>,
@@ -72,7 +77,8 @@ struct ExcludedTable {
 }
 
 impl RelationFacts {
-    /// Returns `facts.sql`, with the subqueries `family.sql` and `tree.sql` in place of its placeholders.
+    /// Returns `facts.sql`, with the subqueries `family.sql` and `tree.sql` in place of its
+    /// placeholders.
     pub(super) fn sql() -> String {
         FACTS_SQL.replace("$family$", &family_sql()).replace("$tree$", TREE_SQL)
     }
@@ -127,7 +133,8 @@ impl RelationFacts {
         }
     }
 
-    /// Whether rows are streamed under the names of partitions, for lack of `publish_via_partition_root`.
+    /// Whether rows are streamed under the names of partitions, for lack of
+    /// `publish_via_partition_root`.
     fn publishes_partitions(&self) -> bool {
         if self.family.is_via_root() {
             return false;
@@ -136,11 +143,13 @@ impl RelationFacts {
         if has_leaves && self.family.is_included() {
             return true;
         }
-        // A partition may also be listed on its own. In a publication of all tables, that entry would exclude the partition instead.
+        // A partition may also be listed on its own. In a publication of all tables, that entry
+        // would exclude the partition instead.
         !self.family.has_all_tables() && self.partitions().any(|node| node.is_listed)
     }
 
-    /// Returns the clause of `ALTER PUBLICATION` that removes this table from the `EXCEPT` list, and keeps the others.
+    /// Returns the clause of `ALTER PUBLICATION` that removes this table from the `EXCEPT` list,
+    /// and keeps the others.
     fn include_clause(&self) -> String {
         let others =
             self.exceptions.iter().filter(|table| !self.family.is_table_or_ancestor(table.oid));

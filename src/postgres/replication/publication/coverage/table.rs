@@ -21,22 +21,24 @@ pub(super) struct TableCoverage {
     pub(super) virtual_columns: Vec<String>,
     /// The ordinary columns that the publication's column list leaves out.
     pub(super) unpublished_columns: Vec<String>,
-    /// Whether rows are streamed under the names of partitions, because `publish_via_partition_root` is off.
+    /// Whether rows are streamed under the names of partitions, because
+    /// `publish_via_partition_root` is off.
     pub(super) publishes_partitions: bool,
     pub(super) unlogged_partition: Option<TableName>,
     /// The table or partitions of it that have no replica identity.
     pub(super) without_replica_identity: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
-    /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is `Some` exactly for a
-    /// publication `FOR ALL TABLES`.
+    /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is
+    /// `Some` exactly for a publication `FOR ALL TABLES`.
     pub(super) include_clause: Option<String>,
     /// The `GRANT` statements that the connected role needs before it can read the table at all.
     pub(super) missing_grants: Vec<String>,
 }
 
 impl TableCoverage {
-    /// Returns `(problem, fix)` for the first reason why the table's rows, or its required `columns`, are not streamed.
-    /// The problem continues a sentence that starts with the table's name.
+    /// Returns `(problem, fix)` for the first reason why the table's rows, or its required
+    /// `columns`, are not streamed. The problem continues a sentence that starts with the
+    /// table's name.
     pub(super) fn first_omission(
         &self,
         table: &TableName,
@@ -44,7 +46,8 @@ impl TableCoverage {
         columns: &[String],
     ) -> Option<(String, String)> {
         let table = table.sql();
-        // Find the required columns that are not published. The generated ones are kept apart, because they need another fix.
+        // Find the required columns that are not published. The generated ones are kept apart,
+        // because they need another fix.
         let (generated, plain): (Vec<&String>, Vec<&String>) =
             columns.iter().partition(|column| self.unpublished_generated_columns.contains(column));
         let mut omitted_columns = plain;
@@ -63,14 +66,16 @@ impl TableCoverage {
             let problem = format!("is not in publication `{publication}`");
             (problem, self.publish_fix(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
-            // The relay cannot rely on partition names: once a partition is dropped, the catalogs no longer say which table it was part of.
+            // The relay cannot rely on partition names: once a partition is dropped, the catalogs
+            // no longer say which table it was part of.
             let problem = format!(
                 "is partitioned and publication `{publication}` has `publish_via_partition_root` \
                  off, so its rows would be published under the partition names"
             );
             (problem, self.publish_fix(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
-            // The only remaining case is a publication `FOR ALL TABLES` that names this table in its `EXCEPT` list.
+            // The only remaining case is a publication `FOR ALL TABLES` that names this table in
+            // its `EXCEPT` list.
             let include = self.include_clause.as_deref().unwrap_or_default();
             (
                 format!("is excluded from publication `{publication}`"),
@@ -101,8 +106,9 @@ impl TableCoverage {
         Some(omission)
     }
 
-    /// Returns the fix that publishes the table with this `clause` of `ALTER PUBLICATION`. Any missing grants are part of the
-    /// same transaction, so that the relay can backfill the table before it streams newer rows.
+    /// Returns the fix that publishes the table with this `clause` of `ALTER PUBLICATION`. Any
+    /// missing grants are part of the same transaction, so that the relay can backfill the
+    /// table before it streams newer rows.
     fn publish_fix(&self, publication: &str, clause: &str) -> String {
         if self.missing_grants.is_empty() {
             return alter_publication_fix(publication, clause);
@@ -126,7 +132,8 @@ impl TableCoverage {
         )
     }
 
-    /// Describes the table's row filter and column list, such as "only where …, without …". `None` if they exclude nothing.
+    /// Describes the table's row filter and column list, such as "only where …, without …". `None`
+    /// if they exclude nothing.
     pub(super) fn restriction(&self) -> Option<String> {
         let mut parts = Vec::new();
         if let Some(filter) = &self.row_filter {
@@ -139,7 +146,8 @@ impl TableCoverage {
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
-    /// Whether the table's row filter is the SQL condition `wanted`, apart from the casts and quotes that the server prints differently.
+    /// Whether the table's row filter is the SQL condition `wanted`, apart from the casts and
+    /// quotes that the server prints differently.
     pub(super) fn has_filter(&self, wanted: &str) -> bool {
         self.row_filter.as_ref().is_some_and(|filter| super::super::is_same_filter(filter, wanted))
     }

@@ -1,8 +1,10 @@
-//! Implements the WAL reader's rules for `large_transactions: stream` (docs/internals/design.md, "Large transactions").
+//! Implements the WAL reader's rules for `large_transactions: stream` (docs/internals/design.md,
+//! "Large transactions").
 //!
-//! With pgoutput protocol 2, the server sends a large transaction before its commit, in *blocks* between Stream Start and
-//! Stream Stop. The blocks can omit committed rows and include rolled-back ones, so they serve only to discard a
-//! transaction that provably has no events. For any other, the reader *falls back*: it reconnects with protocol 1.
+//! With pgoutput protocol 2, the server sends a large transaction before its commit, in *blocks*
+//! between Stream Start and Stream Stop. The blocks can omit committed rows and include rolled-back
+//! ones, so they serve only to discard a transaction that provably has no events. For any other,
+//! the reader *falls back*: it reconnects with protocol 1.
 //!
 //! The proof needs empty blocks and a stable catalog: the tracker's checks must have found the same
 //! tables and publication from before the transaction until after its commit.
@@ -18,10 +20,12 @@ use super::{StreamState, VISIBILITY_TIMEOUT};
 use crate::postgres::replication::pgoutput::Streamed;
 use crate::primitives::sabotage::{self, Fault};
 
-/// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by seconds after a bulk job.
+/// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by
+/// seconds after a bulk job.
 const COMMIT_VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits the size of [`Blocks::rolled_back`]. With the setting `origin: none`, the server may send neither a commit nor an abort
-/// for a transaction that has a replication origin, so that its ID is never removed.
+/// Limits the size of [`Blocks::rolled_back`]. With the setting `origin: none`, the server may send
+/// neither a commit nor an abort for a transaction that has a replication origin, so that its ID is
+/// never removed.
 const MAX_ROLLED_BACK_XIDS: usize = 1000;
 
 /// The state of the blocks on one replication connection.
@@ -53,13 +57,14 @@ impl StreamState {
         self.blocks.is_open
     }
 
-    /// Whether the reader must reconnect with protocol 1, and may read nothing more from this connection.
+    /// Whether the reader must reconnect with protocol 1, and may read nothing more from this
+    /// connection.
     pub fn needs_fallback(&self) -> bool {
         self.blocks.needs_fallback
     }
 
-    /// Handles a message of a streamed transaction. Returns `false` if the reader is blocked, and must pass the message again
-    /// with the next permit.
+    /// Handles a message of a streamed transaction. Returns `false` if the reader is blocked, and
+    /// must pass the message again with the next permit.
     pub fn on_streamed(&mut self, now: Instant, message: Streamed) -> bool {
         let blocked_since = self.report.blocked_since.take().unwrap_or(now);
         match self.verdict_for(message, blocked_since) {
@@ -67,8 +72,9 @@ impl StreamState {
             Verdict::Reread(reason) => self.fall_back(reason),
             Verdict::AwaitCheck => {
                 self.report.blocked_since = Some(blocked_since);
-                // A commit usually becomes visible within the short `VISIBILITY_TIMEOUT`, so ask for immediate checks until then.
-                // Afterwards, routine checks continue until the much longer `COMMIT_VISIBILITY_TIMEOUT` ends the wait.
+                // A commit usually becomes visible within the short `VISIBILITY_TIMEOUT`, so ask
+                // for immediate checks until then. Afterwards, routine checks
+                // continue until the much longer `COMMIT_VISIBILITY_TIMEOUT` ends the wait.
                 self.request_check(if now < blocked_since + VISIBILITY_TIMEOUT {
                     Urgency::Immediate
                 } else {
@@ -86,7 +92,8 @@ impl StreamState {
         self.report.protocol = Protocol::V1;
     }
 
-    /// Returns the protocol with which to reconnect, or `None` to keep the connection. Call this only between transactions.
+    /// Returns the protocol with which to reconnect, or `None` to keep the connection. Call this
+    /// only between transactions.
     pub fn next_protocol(&self) -> Option<Protocol> {
         if self.blocks.needs_fallback {
             return Some(Protocol::V1);
@@ -104,7 +111,8 @@ impl StreamState {
         self.report.reconnects += 1;
     }
 
-    /// Whether the tracker has verified that nobody used the slot between two connections. If not, the reader is blocked.
+    /// Whether the tracker has verified that nobody used the slot between two connections. If not,
+    /// the reader is blocked.
     pub fn admit_connection(&mut self, now: Instant) -> bool {
         let blocked_since = self.report.blocked_since.take().unwrap_or(now);
         if !self.is_connection_verified() {
@@ -114,7 +122,8 @@ impl StreamState {
         self.is_connection_verified()
     }
 
-    /// Whether a check has found the slot unchanged since the last reconnect. This always holds for the first connection.
+    /// Whether a check has found the slot unchanged since the last reconnect. This always holds for
+    /// the first connection.
     pub(super) fn is_connection_verified(&self) -> bool {
         self.permit.verified_reconnects == self.report.reconnects
     }
@@ -122,7 +131,8 @@ impl StreamState {
     /// Decides about a message that has been waiting since `blocked_since`.
     fn verdict_for(&self, message: Streamed, blocked_since: Instant) -> Verdict {
         let (xid, is_commit) = match message {
-            // `Content` is a row, logical message, Relation or Type within a block, so the transaction may have events.
+            // `Content` is a row, logical message, Relation or Type within a block, so the
+            // transaction may have events.
             Streamed::Content if sabotage::active(Fault::DiscardStreamedRows) => {
                 return Verdict::Discard;
             }
@@ -143,7 +153,8 @@ impl StreamState {
             return Verdict::AwaitCheck;
         };
 
-        // Extend pgoutput's 32-bit transaction ID to 64 bits, so that it can be compared across a wraparound.
+        // Extend pgoutput's 32-bit transaction ID to 64 bits, so that it can be compared across a
+        // wraparound.
         let full_xid = snapshot.widen_xid(xid);
         if sabotage::active(Fault::IgnoreCatalogChange) {
             Verdict::Discard
@@ -152,11 +163,13 @@ impl StreamState {
                 "the outbox tables or the publication may have changed during a large transaction",
             )
         } else if stable.can_hide_changes && self.blocks.rolled_back.contains(&xid) {
-            // If a partition or table was added during a savepoint that was rolled back, protocol 2 may omit its later rows.
+            // If a partition or table was added during a savepoint that was rolled back, protocol 2
+            // may omit its later rows.
             Verdict::Reread("a large transaction has rolled back a savepoint")
         } else if !is_commit || snapshot.sees(full_xid) || sabotage::active(Fault::SkipCommitCheck)
         {
-            // Only a commit must wait for a check that sees it, which proves that the catalog was stable to the end.
+            // Only a commit must wait for a check that sees it, which proves that the catalog was
+            // stable to the end.
             Verdict::Discard
         } else if *checked_at < blocked_since + COMMIT_VISIBILITY_TIMEOUT {
             Verdict::AwaitCheck
@@ -174,7 +187,8 @@ impl StreamState {
             }
             Streamed::Content => {}
             Streamed::Stop => self.blocks.is_open = false,
-            // Different IDs mean that only a savepoint was rolled back, and the transaction continues.
+            // Different IDs mean that only a savepoint was rolled back, and the transaction
+            // continues.
             Streamed::Abort { xid, subxid } if xid != subxid => {
                 self.blocks.rolled_back.insert(xid);
             }

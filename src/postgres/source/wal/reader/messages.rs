@@ -1,12 +1,13 @@
 //! Handles each decoded pgoutput message for the WAL reader.
 //!
-//! Inserts into outbox tables and transactional logical messages become events, which are queued for the relay. Updates,
-//! deletes and truncations are ignored or halt the relay, as configured. A row of an unknown table that could be an outbox
-//! is never skipped without a catalog lookup.
+//! Inserts into outbox tables and transactional logical messages become events, which are queued
+//! for the relay. Updates, deletes and truncations are ignored or halt the relay, as configured. A
+//! row of an unknown table that could be an outbox is never skipped without a catalog lookup.
 //!
 //! The reader's `subscription` holds the session's
-//! settings and tables. Once `halted` is set, the session reads nothing more. An open transaction is `announced` once its
-//! `Begin` is queued for the relay, and its `ordinal` is the number of its next event.
+//! settings and tables. Once `halted` is set, the session reads nothing more. An open transaction
+//! is `announced` once its `Begin` is queued for the relay, and its `ordinal` is the number of its
+//! next event.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,8 @@ impl Reader {
             }
             Message::Commit { end_lsn } => self.on_commit(end_lsn),
             Message::Relation(relation) => {
-                // The table or its publication may have changed, so this asks the tracker to check the catalog.
+                // The table or its publication may have changed, so this asks the tracker to check
+                // the catalog.
                 self.progress.on_relation(relation.id);
                 self.relations.on_relation_message(relation);
             }
@@ -63,7 +65,8 @@ impl Reader {
                 }
             }
             Message::Logical(message) => self.on_logical_message(&message)?,
-            // Protocol 2 streams uncommitted transactions, but never in the middle of a committed one.
+            // Protocol 2 streams uncommitted transactions, but never in the middle of a committed
+            // one.
             Message::Streamed(_)
                 if self.transaction.is_some() || self.progress.protocol() == Protocol::V1 =>
             {
@@ -72,7 +75,8 @@ impl Reader {
                 ));
             }
             Message::Streamed(message) => {
-                // `on_streamed` returns false while it needs a newer permit to judge the message, and is then called again.
+                // `on_streamed` returns false while it needs a newer permit to judge the message,
+                // and is then called again.
                 self.wait_for_permit(|progress, now| progress.on_streamed(now, message))?;
             }
             Message::Other => {}
@@ -111,7 +115,8 @@ impl Reader {
                 return self.on_insert(relation_id, column_count, row);
             }
             Some(TableKind::Ignored) => return Ok(()),
-            // The name is not configured, but this could be a new partition or a renamed outbox. Look it up, and then start over.
+            // The name is not configured, but this could be a new partition or a renamed outbox.
+            // Look it up, and then start over.
             Some(TableKind::Unidentified(relation)) => {
                 let relation = relation.clone();
                 let lookup_result = self.identify_relation(&relation)?;
@@ -137,7 +142,8 @@ impl Reader {
         let event = OutboxEvent { shape, tuple };
 
         let transaction = self.transaction.ok_or_else(outside_transaction)?.transaction;
-        // A row may have to wait for a catalog check or a backfill, so that it cannot overtake rows that the slot has missed.
+        // A row may have to wait for a catalog check or a backfill, so that it cannot overtake rows
+        // that the slot has missed.
         if self.progress.is_gated(relation_id, &event, &transaction) {
             self.wait_for_permit(|progress, now| {
                 progress.admit(now, relation_id, &event, &transaction)
@@ -145,8 +151,9 @@ impl Reader {
             if self.halted {
                 return Ok(());
             }
-            // The table name is part of the ordering key, so a row that was written before a rename must get the current name.
-            // The reader can substitute that name only for the tables that existed when the session started. For a newer table, it
+            // The table name is part of the ordering key, so a row that was written before a rename
+            // must get the current name. The reader can substitute that name only for
+            // the tables that existed when the session started. For a newer table, it
             // ends the session, and the next one reads the row again.
             let is_new = !self.subscription.table_names.contains_key(&relation_id);
             if is_new && self.progress.has_stale_name(relation_id, &event.shape) {
@@ -160,8 +167,9 @@ impl Reader {
         match self.progress.on_insert(relation_id, event, open.transaction.commit_lsn) {
             Some(change) => self.queue_event(change)?,
             None => {
-                // The store already has this event as skipped or as a dead letter, so it is left out. It still uses up an ordinal, so that
-                // the transaction's later events keep their places.
+                // The store already has this event as skipped or as a dead letter, so it is left
+                // out. It still uses up an ordinal, so that the transaction's later
+                // events keep their places.
                 self.transaction =
                     Some(OpenTransaction { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
@@ -169,7 +177,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Queues a logical message as an event. The server also sends those with unconfigured prefixes, which are ignored.
+    /// Queues a logical message as an event. The server also sends those with unconfigured
+    /// prefixes, which are ignored.
     fn on_logical_message(&mut self, message: &LogicalMessage) -> Result<(), Failure> {
         let transaction = self.transaction.map(|open| open.transaction).unwrap_or_default();
         let Some(event) = self.logical_messages.decode(message, &transaction) else {
@@ -179,7 +188,8 @@ impl Reader {
             return self.queue_event(Change::Event(event));
         }
 
-        // A non-transactional message arrives even if its transaction is rolled back, and no commit could confirm it.
+        // A non-transactional message arrives even if its transaction is rolled back, and no commit
+        // could confirm it.
         self.metrics.changes_ignored.with_label_values(&["message"]).inc();
         // `held_back` counts the warnings that the rate limit has suppressed.
         if let Some(held_back) = self.warn_limit(NO_RELATION, "message").admit(Instant::now()) {
@@ -195,8 +205,9 @@ impl Reader {
         Ok(())
     }
 
-    /// Queues an event. The relay numbers events by counting from the last `Begin`. A `Begin` with the event's number is therefore
-    /// queued before the transaction's first event, and again whenever the previous event was left out (`has_skipped`).
+    /// Queues an event. The relay numbers events by counting from the last `Begin`. A `Begin` with
+    /// the event's number is therefore queued before the transaction's first event, and again
+    /// whenever the previous event was left out (`has_skipped`).
     fn queue_event(&mut self, event: Change) -> Result<(), Failure> {
         let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
@@ -209,15 +220,17 @@ impl Reader {
         Ok(())
     }
 
-    /// Looks up whether an unconfigured relation belongs to an outbox table, because a partition that was created after the
-    /// stream started must not be skipped. The reader sends no status updates meanwhile, but that happens only once per table,
-    /// and for at most [`LOOKUP_TIMEOUT`].
+    /// Looks up whether an unconfigured relation belongs to an outbox table, because a partition
+    /// that was created after the stream started must not be skipped. The reader sends no
+    /// status updates meanwhile, but that happens only once per table, and for at most
+    /// [`LOOKUP_TIMEOUT`].
     fn identify_relation(&self, relation: &Relation) -> Result<UnconfiguredTable, Failure> {
         let name = table_name(relation);
         let lookup = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
-            // `checkpointed_slot` is the slot name under which the relay's state is stored, or `None` if the session stores no state.
+            // `checkpointed_slot` is the slot name under which the relay's state is stored, or
+            // `None` if the session stores no state.
             let stored = match self.subscription.checkpointed_slot() {
                 Some(slot) => StoredState::read(&session, slot).await?,
                 None => None,
@@ -234,8 +247,9 @@ impl Reader {
                 is_renamed: stored_table.as_ref().is_some_and(|(_, stored_name)| {
                     source.table_config(&stored_name.schema, &stored_name.table).is_some()
                 }),
-                // The relation is known if its OID is stored or was configured at the start, or if its name matches the *registry*,
-                // the stored list of the relay's table names and patterns.
+                // The relation is known if its OID is stored or was configured at the start, or if
+                // its name matches the *registry*, the stored list of the relay's
+                // table names and patterns.
                 is_known: stored_table.is_some()
                     || self.subscription.table_names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
@@ -251,15 +265,17 @@ impl Reader {
         self.look_up(&name, lookup)
     }
 
-    /// Returns the shape of the rows that a Relation message has announced with these `columns`. If they differ from the table's
-    /// last description, this blocks to describe it again, because only the catalog can tell a rename from a replacement.
+    /// Returns the shape of the rows that a Relation message has announced with these `columns`. If
+    /// they differ from the table's last description, this blocks to describe it again, because
+    /// only the catalog can tell a rename from a replacement.
     fn resolve_shape(
         &mut self,
         config: &TableConfig,
         columns: &[Column],
     ) -> Result<Arc<Shape>, Failure> {
         let source = &self.subscription.source;
-        // A session without stored state has no tracker that reads the catalog, so it relies on the reader's own lookups.
+        // A session without stored state has no tracker that reads the catalog, so it relies on the
+        // reader's own lookups.
         let mut catalog =
             self.progress.permit().catalog.as_ref().unwrap_or(&self.relations.catalog);
         if !catalog.is_current_for(config, columns) {
@@ -275,8 +291,9 @@ impl Reader {
         if source.needs_declarations { self.load_declarations(&shape) } else { Ok(Arc::new(shape)) }
     }
 
-    /// Returns `shape` with its columns' *declarations*: details from the catalog, such as the precision and `NOT NULL`, which
-    /// Kafka Connect's encodings need. This blocks once for each Relation message.
+    /// Returns `shape` with its columns' *declarations*: details from the catalog, such as the
+    /// precision and `NOT NULL`, which Kafka Connect's encodings need. This blocks once for
+    /// each Relation message.
     fn load_declarations(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
         let name = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
         self.look_up(&name, async {
@@ -285,7 +302,8 @@ impl Reader {
         })
     }
 
-    /// Blocks on `lookup` for at most [`LOOKUP_TIMEOUT`]. `name` is the table for the error message.
+    /// Blocks on `lookup` for at most [`LOOKUP_TIMEOUT`]. `name` is the table for the error
+    /// message.
     fn look_up<T>(
         &self,
         name: &TableName,
@@ -306,8 +324,8 @@ impl Reader {
         self.changes.push(Change::Commit(Position::from(end)));
     }
 
-    /// Applies the configured policy to an update, delete or truncation of an outbox table. Changes of the publication's other
-    /// tables are ignored silently.
+    /// Applies the configured policy to an update, delete or truncation of an outbox table. Changes
+    /// of the publication's other tables are ignored silently.
     fn on_non_insert(&mut self, operation: Operation, relation_id: u32) {
         let Some(config) = self.relations.table(relation_id) else { return };
         let table = TableName::from(config);
@@ -321,7 +339,8 @@ impl Reader {
 
         let counter = self.metrics.changes_ignored.with_label_values(&[operation]);
         counter.inc();
-        // Deleting old rows is normal, but an update suggests a mistake, so the first one is logged even under `ignore`.
+        // Deleting old rows is normal, but an update suggests a mistake, so the first one is logged
+        // even under `ignore`.
         let is_first_update = operation == "update" && counter.get() == 1;
         if policy == OnOperation::Ignore && !is_first_update {
             return;
@@ -339,19 +358,21 @@ impl Reader {
     pub(super) fn on_keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
         self.progress.on_keepalive(wal_end, self.transaction.is_some());
         if self.transaction.is_none() {
-            // The reader takes an old last commit as a sign that the walsender is behind. Forget the commit, or an idle stream would
-            // seem to be lagging.
+            // The reader takes an old last commit as a sign that the walsender is behind. Forget
+            // the commit, or an idle stream would seem to be lagging.
             self.last_commit_micros = None;
         }
-        // Only note the request, and let the rate-limited status updates answer it. A server that is shutting down asks again as
-        // soon as it is answered, so an immediate reply would cause a busy loop.
+        // Only note the request, and let the rate-limited status updates answer it. A server that
+        // is shutting down asks again as soon as it is answered, so an immediate reply
+        // would cause a busy loop.
         if reply_requested {
             self.is_status_requested = true;
         }
     }
 
-    /// Logs a warning from the server. PostgreSQL 18 only warns when it skips a publication, where older servers fail.
-    /// That warning ends the stream, so that nothing after it is read or confirmed.
+    /// Logs a warning from the server. PostgreSQL 18 only warns when it skips a publication, where
+    /// older servers fail. That warning ends the stream, so that nothing after it is read or
+    /// confirmed.
     pub(super) fn on_notice(&mut self, failure: Failure) -> Result<(), Failure> {
         warn!(%failure, "warning from PostgreSQL");
         // Ask the tracker to check that the publication still covers the tables.
@@ -364,7 +385,8 @@ impl Reader {
     }
 }
 
-/// Builds the failure for an operation whose policy is `halt`. Nothing after that change is read until an operator decides.
+/// Builds the failure for an operation whose policy is `halt`. Nothing after that change is read
+/// until an operator decides.
 fn halt_failure(operation: &str, table: &TableName) -> Failure {
     Failure::fixable(format!(
         "unexpected {operation} on table `{table}`, and `on_{operation}` is `halt`"

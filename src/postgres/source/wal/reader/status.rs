@@ -1,7 +1,9 @@
-//! Sends the WAL reader's status updates, which confirm its position to the slot, and detects a dead connection.
+//! Sends the WAL reader's status updates, which confirm its position to the slot, and detects a
+//! dead connection.
 //!
-//! Unread data in the socket hides that the server has closed the connection. A write reveals it, because the server's
-//! operating system answers with a TCP reset. The reader uses that test whenever it has not been reading.
+//! Unread data in the socket hides that the server has closed the connection. A write reveals it,
+//! because the server's operating system answers with a TCP reset. The reader uses that test
+//! whenever it has not been reading.
 //!
 //! The *flushed* position is the last one that the reader has sent in an update.
 
@@ -20,16 +22,17 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// How often the connection is tested while reading is paused. The first test waits this long too, because a failed test ends the
-/// session. After a shorter pause, the reader can thus still read the data that the server sent before it closed the connection.
+/// How often the connection is tested while reading is paused. The first test waits this long too,
+/// because a failed test ends the session. After a shorter pause, the reader can thus still read
+/// the data that the server sent before it closed the connection.
 const CONNECTION_TEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `request_reply` argument for a status update that the server need not answer.
 pub(super) const NO_REPLY: bool = false;
 
 impl Reader {
-    /// Suspends the reply timeout, and periodically tests the connection. Call this repeatedly while the socket is not read,
-    /// for example because the window is full.
+    /// Suspends the reply timeout, and periodically tests the connection. Call this repeatedly
+    /// while the socket is not read, for example because the window is full.
     pub(super) fn on_reading_paused(&mut self) -> Result<(), Failure> {
         self.feedback.on_reading_paused();
         let since = *self.paused_since.get_or_insert_with(Instant::now);
@@ -42,13 +45,14 @@ impl Reader {
         self.send_status(NO_REPLY)
     }
 
-    /// Records that the reader still holds the slot. If the process was suspended, another instance may have taken the slot
-    /// meanwhile, so the connection is tested first.
+    /// Records that the reader still holds the slot. If the process was suspended, another instance
+    /// may have taken the slot meanwhile, so the connection is tested first.
     fn check_ownership(&mut self) -> Result<(), Failure> {
         let now = Now::read();
         // This is when the reader last knew that it holds the slot.
         let alive_at = *self.channels.link.alive_at.lock();
-        // This method runs several times a second, so a longer interval means that the process was suspended.
+        // This method runs several times a second, so a longer interval means that the process was
+        // suspended.
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
             if !timeout.is_zero() && now.has_reached(at + timeout / 2) {
@@ -56,16 +60,18 @@ impl Reader {
                     "the relay was paused for half of `wal_sender_timeout`, and may have lost the slot",
                 ));
             }
-            // If the walsender was terminated, this write provokes a reset. Give the reset time to arrive: waiting for a future
-            // that never completes sleeps for one tick of the reader.
+            // If the walsender was terminated, this write provokes a reset. Give the reset time to
+            // arrive: waiting for a future that never completes sleeps for one tick of
+            // the reader.
             self.send_status(NO_REPLY)?;
             self.wait_up_to_tick(std::future::pending());
             self.require_open()?;
         }
         *self.channels.link.alive_at.lock() = Some(now);
 
-        // The relay stops sending events if it hears nothing from the server for too long. Record the server's timestamp of the
-        // latest data, and if that was a while ago, wake the guard, whose queries count as contact too.
+        // The relay stops sending events if it hears nothing from the server for too long. Record
+        // the server's timestamp of the latest data, and if that was a while ago, wake the
+        // guard, whose queries count as contact too.
         let mut contact = self.channels.link.contact.lock();
         contact.on_data(self.stream.sent_micros, now.instant);
         if contact
@@ -84,7 +90,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Sends a status update if one is due. Fails if the slot may be lost, or if the server's reply is overdue.
+    /// Sends a status update if one is due. Fails if the slot may be lost, or if the server's reply
+    /// is overdue.
     pub(super) fn send_status_if_due(&mut self) -> Result<(), Failure> {
         self.check_ownership()?;
         let has_update =
@@ -92,13 +99,15 @@ impl Reader {
         let now = Instant::now();
         let link = &self.channels.link;
 
-        // A walsender that is busy decoding cannot reply, so restart the timeout if the guard has seen it at work.
+        // A walsender that is busy decoding cannot reply, so restart the timeout if the guard has
+        // seen it at work.
         if self.feedback.awaits_reply()
             && let Some(at) = *link.walsender_busy_at.lock()
         {
             self.feedback.on_walsender_busy(at);
         }
-        // The timeout is longer if earlier sessions, which `subscription.timeouts` counts, timed out at the same position.
+        // The timeout is longer if earlier sessions, which `subscription.timeouts` counts, timed
+        // out at the same position.
         if self.feedback.has_timed_out(self.subscription.timeouts, self.progress.received(), now) {
             link.has_timed_out.store(true, Ordering::Relaxed);
             return Err(Failure::transient("the server stopped responding"));
@@ -107,8 +116,8 @@ impl Reader {
         let DueFeedback::Report { request_reply } = self.feedback.due(has_update, now) else {
             return Ok(());
         };
-        // While a reply is outstanding, give the guard the walsender's PID, and ask it to check whether that process is busy. If it is,
-        // a later call restarts the timeout.
+        // While a reply is outstanding, give the guard the walsender's PID, and ask it to check
+        // whether that process is busy. If it is, a later call restarts the timeout.
         *link.silent_walsender.lock() =
             self.feedback.awaits_reply().then_some(self.server.walsender_pid);
         if self.feedback.awaits_reply() {
@@ -123,9 +132,11 @@ impl Reader {
         self.progress.set_flushed(confirmed);
         self.feedback.on_report_sent(request_reply, Instant::now());
 
-        // A server that is shutting down keeps requesting status updates until its exact position is confirmed. The relay may confirm an
-        // exact position only after writing it to the stored state, which the shutdown prevents. It would thus keep reporting a tagged
-        // position, a byte or two short. If those bytes are all that is missing, disconnect, so that the shutdown can finish.
+        // A server that is shutting down keeps requesting status updates until its exact position
+        // is confirmed. The relay may confirm an exact position only after writing it to
+        // the stored state, which the shutdown prevents. It would thus keep reporting a tagged
+        // position, a byte or two short. If those bytes are all that is missing, disconnect, so
+        // that the shutdown can finish.
         let was_requested = std::mem::take(&mut self.is_status_requested);
         if was_requested
             && self.channels.link.shutting_down_since.borrow().is_some()
@@ -137,13 +148,15 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the position to report to the slot: the relay's confirmed position, as far as the latest permit allows.
+    /// Returns the position to report to the slot: the relay's confirmed position, as far as the
+    /// latest permit allows.
     pub(super) fn position_to_report(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
         self.refresh_permit();
-        // If receipts could not be written, the position's tag must tell the next session, which then exempts their rows from the audit.
-        // A lost receipt is added to `discarded_receipts` before its event is confirmed. That list is read after `confirmed`, so it
-        // includes every loss up to that position.
+        // If receipts could not be written, the position's tag must tell the next session, which
+        // then exempts their rows from the audit. A lost receipt is added to
+        // `discarded_receipts` before its event is confirmed. That list is read after `confirmed`,
+        // so it includes every loss up to that position.
         let lacks_receipts =
             self.channels.link.discarded_receipts.get().is_some_and(|it| !it.is_empty());
         self.progress.flush_position(confirmed, lacks_receipts)

@@ -1,9 +1,10 @@
 //! Switches the WAL reader between pgoutput's protocols, for `large_transactions: stream`.
 //!
-//! With protocol 2, the server sends a large transaction before its commit, instead of spilling it to disk. The reader discards such a
-//! transaction if it certainly has no outbox events. If the transaction may have events, the reader
-//! *falls back* to protocol 1 to read it, and later returns to protocol 2. Each switch needs a reconnect, but the session continues,
-//! so no event is sent twice.
+//! With protocol 2, the server sends a large transaction before its commit, instead of spilling it
+//! to disk. The reader discards such a transaction if it certainly has no outbox events. If the
+//! transaction may have events, the reader *falls back* to protocol 1 to read it, and later returns
+//! to protocol 2. Each switch needs a reconnect, but the session continues, so no event is sent
+//! twice.
 
 use tokio::time::Instant;
 use tracing::info;
@@ -19,8 +20,9 @@ use crate::primitives::failure::Failure;
 const OPERATOR_INTERVENTION: &str = "57";
 
 impl Reader {
-    /// Handles an error in the stream. Some errors occur only with protocol 2, so an error under that protocol schedules a fallback
-    /// and never halts the relay. `Ok` means that the session continues after a reconnect.
+    /// Handles an error in the stream. Some errors occur only with protocol 2, so an error under
+    /// that protocol schedules a fallback and never halts the relay. `Ok` means that the
+    /// session continues after a reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
             failure.error_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
@@ -29,15 +31,18 @@ impl Reader {
         }
         self.progress.fall_back(&failure.to_string());
         // In two cases, the fallback needs a new session instead of a reconnect:
-        // - The core has part of an open transaction, and only a new session can read that transaction again.
-        // - The guard has not checked the catalog yet, so the session is still starting, and relies on holding the slot throughout.
+        // - The core has part of an open transaction, and only a new session can read that
+        //   transaction again.
+        // - The guard has not checked the catalog yet, so the session is still starting, and relies
+        //   on holding the slot throughout.
         if self.transaction.is_some() || !self.progress.permit().has_checked() {
             return Err(Failure::transient("cannot read with pgoutput protocol 2").cause(failure));
         }
         Ok(())
     }
 
-    /// Reports the current protocol, and counts a fallback if there was one. `self.protocol` is the protocol at the previous call.
+    /// Reports the current protocol, and counts a fallback if there was one. `self.protocol` is the
+    /// protocol at the previous call.
     pub(super) fn update_protocol_metrics(&mut self) {
         let before = std::mem::replace(&mut self.protocol, self.progress.protocol());
         if (before, self.protocol) == (Protocol::V2, Protocol::V1) {
@@ -46,13 +51,15 @@ impl Reader {
         self.metrics.pgoutput_protocol.set(if self.protocol == Protocol::V2 { 2 } else { 1 });
     }
 
-    /// Continues the stream on a new connection with `protocol`. Call this between transactions, after all buffered changes
-    /// were sent to the relay.
+    /// Continues the stream on a new connection with `protocol`. Call this between transactions,
+    /// after all buffered changes were sent to the relay.
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
-        // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
-        // The server need not answer this status update, and a failure to send it is ignored.
+        // Report the confirmed position first, because another instance may resume from it if the
+        // reconnect fails. The server need not answer this status update, and a failure to
+        // send it is ignored.
         drop(self.send_status(NO_REPLY));
-        // `start::reconnect` ends the old stream, verifies that it has reached the same server, and resumes at `resume_at`.
+        // `start::reconnect` ends the old stream, verifies that it has reached the same server, and
+        // resumes at `resume_at`.
         let resume_at = self.progress.received().into();
         let previous = (&mut self.stream, &self.server, resume_at);
         let (server, stream) = start::reconnect(
@@ -62,15 +69,17 @@ impl Reader {
             &self.window,
             &self.channels.runtime,
         )
-        // Every failure is transient here. If its cause is lasting, the next session finds and explains it.
+        // Every failure is transient here. If its cause is lasting, the next session finds and
+        // explains it.
         .map_err(|failure| {
             Failure::transient("cannot change the pgoutput protocol").cause(failure)
         })?;
         self.server = server;
         self.stream = stream;
 
-        // As on the old connection, a read blocks for at most `TICK`. The reconnect also counts as a sign of life from the server:
-        // `feedback` restarts its timeout for a silent server, and `alive_at` is the latest time at which the slot was known to be ours.
+        // As on the old connection, a read blocks for at most `TICK`. The reconnect also counts as
+        // a sign of life from the server: `feedback` restarts its timeout for a silent
+        // server, and `alive_at` is the latest time at which the slot was known to be ours.
         self.stream.set_read_timeout(TICK)?;
         self.feedback.on_received(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());
@@ -79,7 +88,8 @@ impl Reader {
             info!("returned to pgoutput protocol 2");
         }
 
-        // The slot was free for a moment, so wait until the guard has verified that no other client used it.
+        // The slot was free for a moment, so wait until the guard has verified that no other client
+        // used it.
         self.wait_for_permit(StreamState::admit_connection)?;
         self.read_frames()
     }

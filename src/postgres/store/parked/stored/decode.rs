@@ -1,7 +1,8 @@
 //! Reads a [`StoredEvent`] from the columns of a query result.
 //!
-//! The store reads every parked event this way when a session starts, and when the relay delivers a backlog of parked events. It decodes
-//! the columns directly, because converting the rows to JSON would cost the server about as much as finding them.
+//! The store reads every parked event this way when a session starts, and when the relay delivers a
+//! backlog of parked events. It decodes the columns directly, because converting the rows to JSON
+//! would cost the server about as much as finding them.
 
 use std::borrow::Cow;
 use std::num::TryFromIntError;
@@ -24,12 +25,14 @@ pub enum StoredRowError {
     Column(#[from] tokio_postgres::Error),
     #[error("a stored number is out of range")]
     Number(#[from] TryFromIntError),
-    /// The column `fate`, which says whether the event is parked, halted, dead or skipped, has another value.
+    /// The column `fate`, which says whether the event is parked, halted, dead or skipped, has
+    /// another value.
     #[error(transparent)]
     UnknownState(#[from] VariantError),
 }
 
-/// Reads the columns of a row in their order. A lookup by name would search the list of columns for every value.
+/// Reads the columns of a row in their order. A lookup by name would search the list of columns for
+/// every value.
 pub struct ColumnReader<'a> {
     row: &'a Row,
     next_index: usize,
@@ -50,7 +53,8 @@ impl<'a> ColumnReader<'a> {
 }
 
 impl<'a> StoredEvent<'a> {
-    /// Decodes a row of `pgoutbox.parked`. The reader's next columns must be [`COLUMNS`](super::COLUMNS), in that order.
+    /// Decodes a row of `pgoutbox.parked`. The reader's next columns must be
+    /// [`COLUMNS`](super::COLUMNS), in that order.
     pub fn decode(columns: &mut ColumnReader<'a>) -> Result<Self, StoredRowError> {
         Ok(Self {
             commit_lsn: Lsn::new(columns.read::<PgLsn>("commit_lsn")?.into()),
@@ -77,7 +81,8 @@ impl<'a> StoredEvent<'a> {
                 .read::<Option<_>>("column_lengths")?
                 .map(lengths_as_u32)
                 .transpose()?,
-            // This says whether `column_values` use escapes, which are needed for bytes that a text column cannot hold.
+            // This says whether `column_values` use escapes, which are needed for bytes that a text
+            // column cannot hold.
             is_escaped: columns.read("is_escaped")?,
             size: columns.read::<i64>("size")?.try_into()?,
         })
@@ -113,7 +118,8 @@ fn nullable_cows(texts: Vec<Option<&str>>) -> Vec<Option<Cow<'_, str>>> {
     texts.into_iter().map(nullable_cow).collect()
 }
 
-/// Converts `column_lengths`, which has the length of each value that was too large to store, and `None` for the other values.
+/// Converts `column_lengths`, which has the length of each value that was too large to store, and
+/// `None` for the other values.
 fn lengths_as_u32(lengths: Vec<Option<i64>>) -> Result<Vec<Option<u32>>, TryFromIntError> {
     lengths.into_iter().map(|length| length.map(u32::try_from).transpose()).collect()
 }

@@ -1,5 +1,6 @@
-//! States the plan for each kind of table. A case lists the [`Fact`]s in which it differs from the ordinary one: a streaming relay,
-//! and a table that is configured by name, published, readable, has an order column, and is pinned for an automatic backfill.
+//! States the plan for each kind of table. A case lists the [`Fact`]s in which it differs from the
+//! ordinary one: a streaming relay, and a table that is configured by name, published, readable,
+//! has an order column, and is pinned for an automatic backfill.
 
 use std::sync::Arc;
 

@@ -17,7 +17,8 @@ struct OldColumn<'a> {
 }
 
 impl ColumnResolver {
-    /// Fails if a row can still have its key in a predecessor of the column `name`, whose hash would then select the wrong shard.
+    /// Fails if a row can still have its key in a predecessor of the column `name`, whose hash
+    /// would then select the wrong shard.
     pub fn check_shard_column(&self, name: &str) -> Result<(), Failure> {
         let row = self.current_row();
         let index = row.index_of_name(name);
@@ -29,7 +30,8 @@ impl ColumnResolver {
         }
     }
 
-    /// Returns the pairs of a new and an old key column in `row`, except where `former_columns` accepts the rows as they are.
+    /// Returns the pairs of a new and an old key column in `row`, except where `former_columns`
+    /// accepts the rows as they are.
     pub(super) fn replaced_keys(&self, row: &NumberedRow<'_>) -> Vec<ReplacedKey> {
         // This becomes the `former_columns` setting that the printed fix proposes.
         let mut proposal = self.config.former_columns.clone();
@@ -77,7 +79,8 @@ impl ColumnResolver {
         keys
     }
 
-    /// Returns the declared predecessors of the key column `number` that the row has, or else the possible ones.
+    /// Returns the declared predecessors of the key column `number` that the row has, or else the
+    /// possible ones.
     fn old_key_columns(
         &self,
         row: &NumberedRow<'_>,

@@ -30,7 +30,8 @@ pub struct MigrationNote {
 }
 
 impl ColumnResolver {
-    /// Fails if one of `rows`, which were read from the table, must wait because of a [`Replacement`]. The fix releases all of them.
+    /// Fails if one of `rows`, which were read from the table, must wait because of a
+    /// [`Replacement`]. The fix releases all of them.
     pub fn check_table_rows<'a>(
         &self,
         rows: impl Iterator<Item = &'a Tuple> + Clone,
@@ -57,7 +58,8 @@ impl ColumnResolver {
         }
     }
 
-    /// Returns the columns on which events depend, in the table's order, except those with a `null` entry.
+    /// Returns the columns on which events depend, in the table's order, except those with a `null`
+    /// entry.
     pub fn event_columns(&self) -> Vec<EventColumn> {
         let row = self.current_row();
         let bound = self.used.iter().filter(|used| used.purpose.affects_events());
@@ -113,7 +115,8 @@ impl ColumnResolver {
         notes
     }
 
-    /// Returns the instruction to set `former_columns` so that the relay sends the columns `names` as they are.
+    /// Returns the instruction to set `former_columns` so that the relay sends the columns `names`
+    /// as they are.
     pub fn acceptance_advice(&self, names: &[&str]) -> String {
         advice::accept_rows(&self.config, names)
     }
@@ -143,7 +146,8 @@ impl ColumnResolver {
             name: &column.name,
             index: column.index,
             is_in_key: column.is_in_key,
-            // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.
+            // Outside the key, a default is a value that the migration has chosen for the older
+            // rows, and reorders nothing.
             defaults: if column.is_in_key {
                 self.known_defaults(column.number)
             } else {

@@ -1,8 +1,8 @@
 //! Tests the rules for replaced columns on random sequences of migrations, with a table whose rows
 //! know their true values.
 //!
-//! The key, `order_id`, and the payload are the vital fields that migrations change here. The operator always configures a new
-//! column, with a true entry `NEW: OLD`.
+//! The key, `order_id`, and the payload are the vital fields that migrations change here. The
+//! operator always configures a new column, with a true entry `NEW: OLD`.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,8 @@ impl Outbox {
         }
     }
 
-    /// Takes one random step. Every read asserts that it sends no lost value, and that the printed fix would end its hold.
+    /// Takes one random step. Every read asserts that it sends no lost value, and that the printed
+    /// fix would end its hold.
     fn step(&mut self) -> Result<(), Failure> {
         match self.random.random_range(0..12) {
             0..=2 => self.insert(),
@@ -112,7 +113,8 @@ impl Outbox {
                 self.add_copy(field, &old, &new);
             }
             3 => {
-                // The old key column stays, and the relay sees the table before and after the switch.
+                // The old key column stays, and the relay sees the table before and after the
+                // switch.
                 let old = self.column_of(KEY);
                 self.model.observe();
                 let number = self.model.number_of(&old);
@@ -153,7 +155,8 @@ impl Outbox {
         self.model.columns.retain(|_, cell| cell.value != UNUSED);
     }
 
-    /// Restores the table into a server with lower transaction IDs. Only a status column keeps its rows processed.
+    /// Restores the table into a server with lower transaction IDs. Only a status column keeps its
+    /// rows processed.
     fn restore(&mut self) {
         self.model.observe();
         self.model.next_xid = 10;

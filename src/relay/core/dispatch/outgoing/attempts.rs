@@ -1,7 +1,8 @@
-//! Tells a sink's request limits and circuit breakers how each request has ended, before its outcomes are applied to the deliveries.
+//! Tells a sink's request limits and circuit breakers how each request has ended, before its
+//! outcomes are applied to the deliveries.
 //!
-//! A request counts once, however many events it has. Otherwise, one failed batch would take its destination's limit to the minimum,
-//! and reach the threshold of its breaker.
+//! A request counts once, however many events it has. Otherwise, one failed batch would take its
+//! destination's limit to the minimum, and reach the threshold of its breaker.
 
 use std::collections::VecDeque;
 
@@ -68,7 +69,8 @@ impl SinkDispatcher {
         self.slots.as_ref().is_some_and(|slots| slots.is_over_quota(failure))
     }
 
-    /// Passes one outcome to the circuit breakers, and adds it to `request`. Returns whether it repeats a failure of its key.
+    /// Passes one outcome to the circuit breakers, and adds it to `request`. Returns whether it
+    /// repeats a failure of its key.
     fn record_outcome<'a>(
         &mut self,
         id: DeliveryId,
@@ -82,7 +84,8 @@ impl SinkDispatcher {
         };
         let mut key_failed_before = false;
         let signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
-            // A failure of the whole sink, such as a lost connection, says nothing about the key or the load.
+            // A failure of the whole sink, such as a lost connection, says nothing about the key or
+            // the load.
             Some(event) if failure.scope() == FailureScope::Sink => {
                 self.breakers.on_unavailable(&event.destination.name(), failure, now);
                 LoadSignal::Inconclusive
@@ -106,8 +109,9 @@ impl SinkDispatcher {
                 }
                 self.breakers.on_failure(event, failure, is_counted, now);
 
-                // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the breaker of the destination or the
-                // sink has opened. No lane is given, because a sink with slots has no partitions with breakers of their own.
+                // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the
+                // breaker of the destination or the sink has opened. No lane is
+                // given, because a sink with slots has no partitions with breakers of their own.
                 let lane = None;
                 let is_overload = failure.kind() != FailureKind::Unavailable
                     || self.breakers.why_open(event, lane).is_some();
@@ -117,8 +121,8 @@ impl SinkDispatcher {
                     (false, _) => LoadSignal::Inconclusive,
                 }
             }
-            // A rejection shows that the destination answers, unless the event is invalid. The sink may have rejected
-            // such an event itself, without sending it.
+            // A rejection shows that the destination answers, unless the event is invalid. The sink
+            // may have rejected such an event itself, without sending it.
             Some(event) if !failure.is_caused_by_event() => {
                 self.breakers.on_response(event);
                 LoadSignal::Answered

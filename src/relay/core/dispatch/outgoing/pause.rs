@@ -50,7 +50,8 @@ impl SinkDispatcher {
         self.pause.as_ref().map(|pause| &pause.failure)
     }
 
-    /// Describes the pause, if there is one. Its `events` count only the events from the source that are queued here or in flight.
+    /// Describes the pause, if there is one. Its `events` count only the events from the source
+    /// that are queued here or in flight.
     pub fn pause_status(&self) -> Option<PausedSink> {
         let details = self.pause.as_ref()?.details.clone();
         let events = self.origins().filter(|origin| origin.number().is_some()).count() as u64;
@@ -63,8 +64,8 @@ impl SinkDispatcher {
         !self.unanswered.is_any_in_client() && !self.order.is_any_in_flight(|_| true)
     }
 
-    /// Withdraws the events in flight if their broker is down or hangs. The client would otherwise transmit them as soon as the
-    /// broker returns, in the middle of the pause.
+    /// Withdraws the events in flight if their broker is down or hangs. The client would otherwise
+    /// transmit them as soon as the broker returns, in the middle of the pause.
     pub fn withdraw_stuck_events(&mut self) {
         if self.is_drained() {
             return;
@@ -76,8 +77,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Withdraws what the client of this paused sink still has from the last session, and updates `status`. The reports stay in the
-    /// mailbox for the next session.
+    /// Withdraws what the client of this paused sink still has from the last session, and updates
+    /// `status`. The reports stay in the mailbox for the next session.
     pub fn drain_between_sessions(&mut self, status: &mut PausedSink) {
         let mut unanswered = self.unanswered.clone();
         for id in self.order.in_flight_ids() {

@@ -10,9 +10,9 @@
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
 //!
-//! The dispatcher's `order` holds the deliveries in their lanes, and `order.settle` removes one, whether or not it was
-//! acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, which wraps the outbox row, each in
-//! a field named `event`.
+//! The dispatcher's `order` holds the deliveries in their lanes, and `order.settle` removes one,
+//! whether or not it was acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a
+//! `RoutedEvent`, which wraps the outbox row, each in a field named `event`.
 
 use std::collections::VecDeque;
 
@@ -45,17 +45,21 @@ pub struct Outcomes {
     pub accepting_destinations: Vec<(SinkIndex, Destination)>,
     /// The caller sets this to have `accepting_destinations` filled.
     pub collects_accepting_destinations: bool,
-    /// The origin, ordering key hash, sink and destination of each settled event, by which a running resend follows its progress.
+    /// The origin, ordering key hash, sink and destination of each settled event, by which a
+    /// running resend follows its progress.
     pub acks: Vec<(Origin, Option<u64>, SinkIndex, Destination)>,
     /// The caller sets this to have `acks` filled.
     pub collects_acks: bool,
-    /// How many events RabbitMQ had no queue for, and were dropped because their route has the setting `unroutable: drop`.
+    /// How many events RabbitMQ had no queue for, and were dropped because their route has the
+    /// setting `unroutable: drop`.
     pub unroutable: u64,
     /// The events that the broker rejected, each with its failure and its number of attempts.
     pub rejected: Vec<(Unsettled, Failure, u32)>,
-    /// Events have gone back into their lanes. Parking must check whether any of them follows a rejected event of its key.
+    /// Events have gone back into their lanes. Parking must check whether any of them follows a
+    /// rejected event of its key.
     pub has_requeued_events: bool,
-    /// The names of the destinations that accept events again. An empty name stands for the whole sink.
+    /// The names of the destinations that accept events again. An empty name stands for the whole
+    /// sink.
     pub recovered_destinations: Vec<(SinkIndex, String)>,
 }
 
@@ -72,7 +76,8 @@ impl SinkDispatcher {
         let mut reports = std::mem::take(&mut self.report_buffer);
         self.mailbox.take(&mut reports);
         let mut has_late_outcome = false;
-        // For each outcome of the current batch that is still to come, this says whether its key had failed before.
+        // For each outcome of the current batch that is still to come, this says whether its key
+        // had failed before.
         let mut rest_of_batch: VecDeque<bool> = VecDeque::new();
         let mut remaining = reports.drain(..);
         while let Some(report) = remaining.next() {
@@ -136,7 +141,8 @@ impl SinkDispatcher {
                     }
                     self.blocked.add(destination, failure, now.instant);
                 }
-                // A single Kafka partition hangs, which opens the circuit breaker of that partition only.
+                // A single Kafka partition hangs, which opens the circuit breaker of that partition
+                // only.
                 Report::Stalled { lane, destination, failure } => {
                     self.breakers.open_partition(lane, destination, failure, now.instant);
                 }
@@ -144,7 +150,8 @@ impl SinkDispatcher {
                     self.blocked.remove(&destination);
                     let is_whole_sink = destination.is_none();
                     if is_whole_sink {
-                        // The sink is reachable again, so its events no longer have to be taken out for parking.
+                        // The sink is reachable again, so its events no longer have to be taken out
+                        // for parking.
                         self.is_evicting = false;
                     }
                     outcomes
@@ -162,8 +169,9 @@ impl SinkDispatcher {
         self.report_buffer = reports;
     }
 
-    /// Whether a returned event should go to parking, where the later events of its key wait behind it, instead of being
-    /// retried in its lane. Allowing a retry may take a token from the retry budget.
+    /// Whether a returned event should go to parking, where the later events of its key wait behind
+    /// it, instead of being retried in its lane. Allowing a retry may take a token from the
+    /// retry budget.
     fn must_leave_lane(
         &mut self,
         id: DeliveryId,
@@ -197,8 +205,9 @@ impl SinkDispatcher {
         if failure.scope() != FailureScope::Unknown {
             return false;
         }
-        // This is the first failure of an event that parking has sent again, for a key that was already failing. Parking has its own
-        // backoff for that key, so the event goes straight back to it.
+        // This is the first failure of an event that parking has sent again, for a key that was
+        // already failing. Parking has its own backoff for that key, so the event goes
+        // straight back to it.
         let is_parking_retry = key_failed_before && attempts == 1 && event.origin.retry().is_some();
         if is_parking_retry {
             return true;
@@ -214,7 +223,8 @@ impl SinkDispatcher {
             .is_some_and(|delivery| router.drops_unroutable(delivery.event.event.route))
     }
 
-    /// Settles a delivery as a success, and returns its event. Returns `None` if it was settled before.
+    /// Settles a delivery as a success, and returns its event. Returns `None` if it was settled
+    /// before.
     fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
         let is_acknowledged = true;
         let Delivery { event: settled, lane, .. } =
@@ -235,7 +245,8 @@ impl SinkDispatcher {
         Some(settled)
     }
 
-    /// Settles a delivery, and records its receipt and metrics. `record` is its partition and offset, if the broker gave them.
+    /// Settles a delivery, and records its receipt and metrics. `record` is its partition and
+    /// offset, if the broker gave them.
     fn on_acknowledged(
         &mut self,
         id: DeliveryId,
@@ -248,7 +259,8 @@ impl SinkDispatcher {
             self.unanswered.forget_given_up();
         }
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
-        // This is the creation time that the outbox row states, if any, as opposed to its commit time.
+        // This is the creation time that the outbox row states, if any, as opposed to its commit
+        // time.
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
         receipts.add_acknowledged(
             &event,
@@ -268,7 +280,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Records the time from the event's commit, and from its `created` time if it has one, to its acknowledgement.
+    /// Records the time from the event's commit, and from its `created` time if it has one, to its
+    /// acknowledgement.
     fn observe_latency(&mut self, event: &RoutedEvent, created: Option<Timestamp>, now: Now) {
         let acknowledged = now.wall;
         let metrics = &self.metrics;
@@ -294,7 +307,8 @@ impl SinkDispatcher {
             self.order.settle(id, is_acknowledged, now.instant)
         {
             self.traffic_statistics.on_failed(&event.event.destination, &failure);
-            // Only the first rejection gets a span. Retries of a parked event would add spans to its trace without limit.
+            // Only the first rejection gets a span. Retries of a parked event would add spans to
+            // its trace without limit.
             if matches!(event.origin, Origin::Live { .. })
                 && !event.was_rejected()
                 && let Some(spans) = &self.spans
@@ -306,7 +320,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Requeues a returned delivery with a backoff, or treats it as rejected if it must leave its lane.
+    /// Requeues a returned delivery with a backoff, or treats it as rejected if it must leave its
+    /// lane.
     fn on_returned(
         &mut self,
         id: DeliveryId,
@@ -358,7 +373,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Mishandles a returned delivery on purpose, if a test has enabled such a bug. Returns whether it did.
+    /// Mishandles a returned delivery on purpose, if a test has enabled such a bug. Returns whether
+    /// it did.
     fn sabotage_returned(
         &mut self,
         id: DeliveryId,
@@ -366,7 +382,8 @@ impl SinkDispatcher {
         outcomes: &mut Outcomes,
         now: Now,
     ) -> bool {
-        // Both of these bugs treat the event as delivered: one after a nack, the other after RabbitMQ found no queue for it.
+        // Both of these bugs treat the event as delivered: one after a nack, the other after
+        // RabbitMQ found no queue for it.
         let ignore_failure = match failure.class() {
             FailureClass::Transient => Fault::AcceptNack,
             _ => Fault::IgnoreReturn,
@@ -375,7 +392,8 @@ impl SinkDispatcher {
             self.settle(id, outcomes, now);
             return true;
         }
-        // This bug retries the event at the end of its lane, so that later events of its key overtake it.
+        // This bug retries the event at the end of its lane, so that later events of its key
+        // overtake it.
         let is_acknowledged = false;
         if sabotage::active(Fault::ResendLate)
             && let Some(delivery) = self.order.settle(id, is_acknowledged, now.instant)
@@ -386,9 +404,11 @@ impl SinkDispatcher {
         false
     }
 
-    /// Requeues everything that was in flight. `pace` says how many events per lane the sink accepts from now on.
+    /// Requeues everything that was in flight. `pace` says how many events per lane the sink
+    /// accepts from now on.
     fn on_reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
-        // This deliberate bug treats the deliveries in flight as acknowledged, instead of sending them again.
+        // This deliberate bug treats the deliveries in flight as acknowledged, instead of sending
+        // them again.
         if sabotage::active(Fault::SkipResend) {
             for id in self.order.in_flight_ids() {
                 self.settle(id, outcomes, now);
@@ -415,8 +435,9 @@ impl SinkDispatcher {
         }
     }
 
-    /// Stops awaiting the outcomes of the deliveries in flight, so the broker may or may not have them. Those that
-    /// the sink has withdrawn are excepted, because they never reached the broker.
+    /// Stops awaiting the outcomes of the deliveries in flight, so the broker may or may not have
+    /// them. Those that the sink has withdrawn are excepted, because they never reached the
+    /// broker.
     pub(super) fn abandon_in_flight(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
         for id in self.order.in_flight_ids() {
@@ -429,7 +450,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Asks the sink again for the lane of each unsent event in `lane`, for example once a topic's partitions are known.
+    /// Asks the sink again for the lane of each unsent event in `lane`, for example once a topic's
+    /// partitions are known.
     fn reassign_lane(&mut self, lane: Lane, now: Instant) {
         let sink = &mut self.sink;
         self.order.reassign_lane(lane, now, |event| sink.lane(&event.event));

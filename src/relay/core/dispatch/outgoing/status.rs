@@ -22,7 +22,8 @@ const SLOW_AFTER: Duration = Duration::from_secs(10);
 const MAX_LISTED_BREAKERS: usize = 100;
 
 impl SinkDispatcher {
-    /// Records whether the sink is *saturated*, which means that its events fill most of the window.
+    /// Records whether the sink is *saturated*, which means that its events fill most of the
+    /// window.
     pub fn set_saturated(&mut self, is_saturated: bool, now: Instant) {
         if is_saturated {
             self.saturated_since.get_or_insert(now);
@@ -31,8 +32,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Explains why a working sink slows delivery down, if it does: its broker enforces a quota, its receiver is
-    /// overloaded, or it acknowledges too slowly.
+    /// Explains why a working sink slows delivery down, if it does: its broker enforces a quota,
+    /// its receiver is overloaded, or it acknowledges too slowly.
     pub fn throttling(&self, now: Instant) -> Option<String> {
         if self.is_paused() {
             return None;
@@ -56,13 +57,15 @@ impl SinkDispatcher {
             return Some(overload.to_string());
         }
 
-        // If `max_rate` is delaying events, the window fills because of that setting, and not because the sink is slow.
+        // If `max_rate` is delaying events, the window fills because of that setting, and not
+        // because the sink is slow.
         let is_slow =
             !self.is_rate_limited && self.saturated_since.is_some_and(|at| now >= at + SLOW_AFTER);
         is_slow.then(|| "its unacknowledged events fill the window".to_owned())
     }
 
-    /// Lists the destinations whose circuit breaker is open, and those that the sink itself reports as unavailable.
+    /// Lists the destinations whose circuit breaker is open, and those that the sink itself reports
+    /// as unavailable.
     pub fn open_breakers(&self) -> Vec<BlockedDestination> {
         // The map removes duplicate destinations.
         let open: BTreeMap<_, _> = self
@@ -82,7 +85,8 @@ impl SinkDispatcher {
         if self.is_paused() { None } else { self.blocked.sink_failure() }
     }
 
-    /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields keep their defaults.
+    /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields
+    /// keep their defaults.
     pub fn status(&self) -> SinkStatus {
         SinkStatus {
             name: self.name.clone(),
@@ -95,8 +99,9 @@ impl SinkDispatcher {
         }
     }
 
-    /// Returns the status while no session is running. The sink still puts reports in its mailbox then, but no core reads them, so
-    /// `blocked` is outdated. The waiting reports are therefore applied to the result here, and stay in the mailbox.
+    /// Returns the status while no session is running. The sink still puts reports in its mailbox
+    /// then, but no core reads them, so `blocked` is outdated. The waiting reports are
+    /// therefore applied to the result here, and stay in the mailbox.
     pub fn status_between_sessions(&self) -> SinkStatus {
         let mut status = self.status();
         self.mailbox.peek(|report| {
@@ -111,7 +116,8 @@ impl SinkDispatcher {
         status
     }
 
-    /// The traffic statistics of each destination, including its queued and in-flight events, for the web UI.
+    /// The traffic statistics of each destination, including its queued and in-flight events, for
+    /// the web UI.
     pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
         self.traffic_statistics.traffic(&self.name, self.order.events().map(|it| &it.event), now)
     }

@@ -39,7 +39,8 @@ fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
     let now = Instant::now();
     push(&mut slots, 0..10, "/a", FIRST_ATTEMPT);
     push(&mut slots, 10..20, "/b", FIRST_ATTEMPT);
-    // Only four of the five slots are used. The last is kept for a destination with nothing in flight, such as `/c`.
+    // Only four of the five slots are used. The last is kept for a destination with nothing in
+    // flight, such as `/c`.
     assert_eq!(start_all(&mut slots, now), [0, 10, 1, 11]);
     push(&mut slots, 20..30, "/c", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now), [20]);
@@ -56,7 +57,8 @@ fn timeouts_lower_only_the_limit_of_their_destination() {
     // Deliveries 0 to 31 have timed out, which limits their destination to one request.
     assert_eq!(start_all(&mut slots, now), [32]);
 
-    // Of the 32 slots, delivery 32 has one, and one is kept for an idle destination. `/works` gets all the others.
+    // Of the 32 slots, delivery 32 has one, and one is kept for an idle destination. `/works` gets
+    // all the others.
     push(&mut slots, 100..200, "/works", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now).len(), 30);
 }
@@ -73,8 +75,9 @@ fn probes_leave_half_of_the_slots_to_first_attempts() {
 
 #[test]
 fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
-    // A `Retry-After` pauses the whole sink once eight destinations have failed with no success in between. Twenty failures
-    // on one path pause only that path, whereas one failure on each of 20 paths pauses the sink.
+    // A `Retry-After` pauses the whole sink once eight destinations have failed with no success in
+    // between. Twenty failures on one path pause only that path, whereas one failure on each of
+    // 20 paths pauses the sink.
     for (paths, is_paused) in [(1, false), (20, true)] {
         let mut slots = RequestSlots::new(32);
         let now = Instant::now();
@@ -84,7 +87,8 @@ fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
         }
         fail_all(&mut slots, &Failure::transient("busy").with_retry_after(pause), now);
 
-        // Delivery 20 is for a path that has failed. Delivery 21 is for a new path, so only a paused sink delays it.
+        // Delivery 20 is for a path that has failed. Delivery 21 is for a new path, so only a
+        // paused sink delays it.
         push(&mut slots, 20..21, "/0", FIRST_ATTEMPT);
         push(&mut slots, 21..22, "/other", FIRST_ATTEMPT);
         let expected = if is_paused { Vec::new() } else { vec![21] };
@@ -99,7 +103,8 @@ fn memory_is_bounded_if_every_event_has_its_own_path() {
     let mut slots = RequestSlots::new(4);
     let mut now = Instant::now();
     for id in 0..3 * MAX_IDLE_DESTINATIONS as u64 {
-        // Overloads add a short delay between the sink's requests. A second outlasts it, so that each request starts.
+        // Overloads add a short delay between the sink's requests. A second outlasts it, so that
+        // each request starts.
         now += Duration::from_secs(1);
         push(&mut slots, id..id + 1, &format!("/{id}"), FIRST_ATTEMPT);
         fail_all(&mut slots, &Failure::transient("busy"), now);
@@ -115,7 +120,8 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
     push(&mut slots, 0..2, "/hangs", PROBE);
     assert_eq!(start_all(&mut slots, now), [0]);
     slots.finish(DeliveryId(0), LoadSignal::Inconclusive, now + timeout);
-    // The failed probe occupied the slot for 15 s, so the slot is now kept free for healthy events for another 15 s.
+    // The failed probe occupied the slot for 15 s, so the slot is now kept free for healthy events
+    // for another 15 s.
     assert!(start_all(&mut slots, now + timeout).is_empty());
     assert_eq!(start_all(&mut slots, now + 2 * timeout), [1]);
 }
@@ -127,7 +133,8 @@ fn the_limits_adapt_to_a_rate_limit_with_one_path_or_a_path_per_event() {
     assert!(requests.iter().all(|it| *it < 1500), "{requests:?}");
 }
 
-/// Counts the requests that deliver 1,000 events over this many paths, to a receiver that accepts one request per 50 ms.
+/// Counts the requests that deliver 1,000 events over this many paths, to a receiver that accepts
+/// one request per 50 ms.
 fn requests_under_a_rate_limit(paths: u64) -> u32 {
     let mut slots = RequestSlots::new(32);
     let mut now = Instant::now();

@@ -1,8 +1,9 @@
-//! Checks that no partition receives a key's events out of order when a topic's partition count changes.
+//! Checks that no partition receives a key's events out of order when a topic's partition count
+//! changes.
 //!
-//! In the generated histories, the relay can lose its producer, its source or its process at any moment. Events are
-//! numbered in commit order, and a position is the number of the first event that is not confirmed.
-//! Every lane is `OPEN`, which means that its partition accepts events.
+//! In the generated histories, the relay can lose its producer, its source or its process at any
+//! moment. Events are numbered in commit order, and a position is the number of the first event
+//! that is not confirmed. Every lane is `OPEN`, which means that its partition accepts events.
 //!
 //! The code under test is the `DeliveryQueue`, with slow start.
 
@@ -14,13 +15,15 @@ use super::*;
 enum Step {
     /// The application commits an event with this key.
     Write(u64),
-    /// The broker acknowledges the oldest event in flight of one lane. The value is a random number that picks the lane.
+    /// The broker acknowledges the oldest event in flight of one lane. The value is a random number
+    /// that picks the lane.
     Acknowledge(usize),
     /// The relay confirms its settled position to PostgreSQL.
     Confirm,
     /// The topic has this many partitions from now on.
     Resize(u64),
-    /// The events in flight get no acknowledgement, although the broker has written this many of them.
+    /// The events in flight get no acknowledgement, although the broker has written this many of
+    /// them.
     Fail(usize, Interruption),
 }
 
@@ -57,7 +60,8 @@ struct Model {
     now: Instant,
     /// The key of each event, in commit order.
     event_keys: Vec<u64>,
-    /// The log of each partition, which has its events in the order in which the broker wrote them.
+    /// The log of each partition, which has its events in the order in which the broker wrote
+    /// them.
     logs: BTreeMap<u64, Vec<u64>>,
     /// The topic's actual partition count.
     partitions: u64,
@@ -65,7 +69,8 @@ struct Model {
     slot_position: u64,
     /// The queue under test, whose items are event numbers.
     order: DeliveryQueue<u64>,
-    /// The partition count by which the current session assigns events to lanes. It can be outdated.
+    /// The partition count by which the current session assigns events to lanes. It can be
+    /// outdated.
     lane_count: u64,
     /// The delivery ID and the number of each event in flight, oldest first.
     in_flight: Vec<(DeliveryId, u64)>,
@@ -102,7 +107,8 @@ impl Model {
         self.logs.entry(self.lane(event)).or_default().push(event);
     }
 
-    /// Picks the lane of the event in flight at index `which`, which wraps around, and delivers that lane's oldest event.
+    /// Picks the lane of the event in flight at index `which`, which wraps around, and delivers
+    /// that lane's oldest event.
     fn acknowledge(&mut self, which: usize) {
         let (_, selected_event) = self.in_flight[which % self.in_flight.len()];
         let lane = self.lane(selected_event);
@@ -117,7 +123,8 @@ impl Model {
         self.unsettled.first().copied().unwrap_or(self.event_keys.len() as u64)
     }
 
-    /// Loses all events in flight, of which the first `written` still reach their partitions, and then recovers.
+    /// Loses all events in flight, of which the first `written` still reach their partitions, and
+    /// then recovers.
     fn fail(&mut self, written: usize, interruption: Interruption) {
         for (_, event) in std::mem::take(&mut self.in_flight).into_iter().take(written) {
             self.append_to_log(event);

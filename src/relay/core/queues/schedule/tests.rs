@@ -1,4 +1,5 @@
-//! Tests that keys and destinations are served fairly, and within the memory limits, during a catch-up.
+//! Tests that keys and destinations are served fairly, and within the memory limits, during a
+//! catch-up.
 //!
 //! The capacity is as many bytes as the window has, and half as many events. One destination may
 //! take half of the capacity that the others leave free.
@@ -19,12 +20,14 @@ const WINDOW_BYTES: usize = 16 << 20;
 /// This is so large that no key runs out of parked events during a test.
 const EVENTS_PER_KEY: u32 = 100_000;
 
-/// The place of a key's event. Each key's events were committed in a transaction of their own, whose LSN is the key.
+/// The place of a key's event. Each key's events were committed in a transaction of their own,
+/// whose LSN is the key.
 fn place(key: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(key), ordinal }
 }
 
-/// Returns a parked event in which only the place and the size of the row matter. The other fields are placeholders.
+/// Returns a parked event in which only the place and the size of the row matter. The other fields
+/// are placeholders.
 fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
     ParkedEvent {
         place,
@@ -82,7 +85,8 @@ impl CatchUp {
         };
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);
-        // The first argument is the store's size limit. It can be zero, because these tests park nothing new.
+        // The first argument is the store's size limit. It can be zero, because these tests park
+        // nothing new.
         let mut queues = Queues::new(ParkedTotals::default(), capacity, now);
         // Build the queues from the stored events, none of which an operator has skipped.
         let is_skipped = |_: &HeldEvent| false;
@@ -98,7 +102,8 @@ impl CatchUp {
         catch_up
     }
 
-    /// Starts the retries that are due, answers their load with full pages, and returns the events to send.
+    /// Starts the retries that are due, answers their load with full pages, and returns the events
+    /// to send.
     fn load(&mut self) -> Vec<LoadedEvent> {
         let batch = self.queues.begin_retries(self.now);
         let read_page = |first: &Place| {
@@ -192,7 +197,8 @@ fn destinations_take_turns() {
     });
 }
 
-/// The capacity is divided among at most 400 keys. Up to that number, all keys have a page loaded at the same time.
+/// The capacity is divided among at most 400 keys. Up to that number, all keys have a page loaded
+/// at the same time.
 #[test]
 fn up_to_400_keys_are_active_at_once() {
     for keys in [5, 100, 400] {
@@ -210,7 +216,8 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
     catch_up.deliver_and_remove(&probes[..1]);
     let of_slow_destination = catch_up.load_until_full();
 
-    // The second then gets half of the remaining capacity, which is about half as much as the first has.
+    // The second then gets half of the remaining capacity, which is about half as much as the first
+    // has.
     catch_up.deliver_and_remove(&probes[1..]);
     let of_later_destination = catch_up.load_until_full();
     // A key's destination is `key % 2`.
@@ -223,7 +230,8 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
 fn many_destinations_together_leave_half_of_the_window_free() {
     let loaded = CatchUp::recovered(Backlog { keys: 3000, destinations: 30, failed_keys: 0 })
         .load_until_full();
-    // The upper bound is the capacity. The lower one shows that at least half of the capacity is used.
+    // The upper bound is the capacity. The lower one shows that at least half of the capacity is
+    // used.
     assert!((WINDOW_EVENTS / 4..WINDOW_EVENTS / 2).contains(&loaded.len()), "{}", loaded.len());
 }
 
@@ -236,16 +244,19 @@ fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     catch_up.deliver_one_load();
 
     let loaded = catch_up.load_until_full();
-    // A single destination gets about half of the window's bytes. The bounds allow a factor of two either way.
+    // A single destination gets about half of the window's bytes. The bounds allow a factor of two
+    // either way.
     assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
     // Each page has a single event.
     assert_eq!(keys_of(&loaded).len(), loaded.len());
 }
 
-/// Each removal costs a commit, so it normally waits for the next timer tick. An *urgent* removal starts immediately.
+/// Each removal costs a commit, so it normally waits for the next timer tick. An *urgent* removal
+/// starts immediately.
 #[test]
 fn a_removal_becomes_urgent_only_when_enough_keys_idle() {
-    // A key idles from the delivery of its page until the removal. A sixteenth of the keys, rounded up, is enough.
+    // A key idles from the delivery of its page until the removal. A sixteenth of the keys, rounded
+    // up, is enough.
     for (keys, idle_keys) in [(5, 1), (100, 7)] {
         let mut catch_up = CatchUp::recovered(Backlog { keys, destinations: 1, failed_keys: 0 });
         let loaded = catch_up.load_until_full();

@@ -134,7 +134,8 @@ fn a_problem_that_shards_share_appears_once() {
     assert_once(&plain_text(&view.into_lines()), &expected);
 }
 
-/// Returns a relay that reports one error for its parked events, for its sink, for its oldest event, and as its last error.
+/// Returns a relay that reports one error for its parked events, for its sink, for its oldest
+/// event, and as its last error.
 fn with_missing_topic() -> (RelayStatus, SlotReport) {
     let (mut relay, monitor) = healthy();
     relay.parked.events = 2;

@@ -26,7 +26,8 @@ pub(super) const NO_LEADER: i32 = -1;
 
 /// How often a healthy topic is looked up.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
-/// The producers' `socket.timeout.ms`. While the relay's window is full, a leader that is silent for this long causes a replacement.
+/// The producers' `socket.timeout.ms`. While the relay's window is full, a leader that is silent
+/// for this long causes a replacement.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(18);
 const EVENT_BYTES: usize = 100;
 
@@ -38,7 +39,8 @@ pub(super) struct MonitorFixture {
     pub(super) now: Instant,
     /// Whether the simulated cluster answers lookups.
     pub(super) is_reachable: bool,
-    /// The broker ID of each partition's leader, indexed by partition. It is empty if the topic is missing.
+    /// The broker ID of each partition's leader, indexed by partition. It is empty if the topic is
+    /// missing.
     pub(super) leaders: Vec<i32>,
     pub(super) is_retired: bool,
     /// Whether the monitor has last marked the sink as connected.
@@ -52,8 +54,8 @@ pub(super) struct MonitorFixture {
 }
 
 impl MonitorFixture {
-    /// Creates a fixture whose topic has not been looked up yet. Broker 1 leads all partitions. With 0 `partitions`, the
-    /// topic does not exist.
+    /// Creates a fixture whose topic has not been looked up yet. Broker 1 leads all partitions.
+    /// With 0 `partitions`, the topic does not exist.
     pub(super) fn with_partitions(partitions: usize) -> Self {
         let topic = Topics::default().add(&Arc::from("orders"));
         Self {
@@ -90,9 +92,10 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
-        // `request_lane` is the sink's own check before it sends. That check also passes a partition that does not exist, so that the sink
-        // can go on to reject the event. `accepts_events` additionally requires that the topic is writable, and that the monitor has not
-        // suspended the partition.
+        // `request_lane` is the sink's own check before it sends. That check also passes a
+        // partition that does not exist, so that the sink can go on to reject the event.
+        // `accepts_events` additionally requires that the topic is writable, and that the monitor
+        // has not suspended the partition.
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, EVENT_BYTES);
@@ -154,7 +157,8 @@ impl MonitorFixture {
         if !self.is_reachable {
             // Record the attempt, so that the next one is not due at once.
             self.topic.lock().tracker.on_lookup(now);
-            // The request times out on the producer's connection. The whole cluster is down, so no other client gets an answer either.
+            // The request times out on the producer's connection. The whole cluster is down, so no
+            // other client gets an answer either.
             let lookup = FailedLookup {
                 code: Code::OperationTimedOut,
                 used_producer: true,
@@ -166,8 +170,9 @@ impl MonitorFixture {
 
         let answer = self.lookup_answer();
         self.monitor.on_broker_answered(now);
-        // If this answer ends a cluster outage, the monitor has queued `DeductOutage`. Perform it before the monitor reads the answer, so
-        // that the outage's duration does not make the partitions look stalled.
+        // If this answer ends a cluster outage, the monitor has queued `DeductOutage`. Perform it
+        // before the monitor reads the answer, so that the outage's duration does not make
+        // the partitions look stalled.
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
@@ -195,7 +200,8 @@ impl MonitorFixture {
         }
     }
 
-    /// Shows the monitor the partitions' counts of sent and acknowledged events, from which it detects stalls and recoveries.
+    /// Shows the monitor the partitions' counts of sent and acknowledged events, from which it
+    /// detects stalls and recoveries.
     fn sample_progress(&mut self) {
         let progress = self.monitor.observe_topic(&mut self.topic.lock(), self.now);
         let samples = BTreeMap::from([("orders", progress)]);
@@ -203,13 +209,15 @@ impl MonitorFixture {
         self.monitor.on_observed(&samples, acked, &self.client, self.now);
     }
 
-    /// Simulates a replacement of the producers, which purges the events in flight, if the monitor has requested one.
+    /// Simulates a replacement of the producers, which purges the events in flight, if the monitor
+    /// has requested one.
     fn replace_if_requested(&mut self) {
         let Some(reason) = self.monitor.health.replacement() else { return };
         self.replacements.push(reason);
         self.topic.lock().clear_in_flight();
         self.monitor.on_purged();
-        // After a rejected batch, new producers send its events one by one to find the poison event. This cluster never rejects a batch.
+        // After a rejected batch, new producers send its events one by one to find the poison
+        // event. This cluster never rejects a batch.
         let suspected_poison_events = 0;
         self.monitor.health.on_replaced(suspected_poison_events, self.now);
     }

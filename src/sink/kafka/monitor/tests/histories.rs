@@ -1,8 +1,9 @@
 //! Checks the monitor's invariants on random histories of faults.
 //!
-//! The simulated topic has two partitions, and `fixture.leaders` holds the broker ID of each one's leader. Whatever has
-//! happened, both must accept events once the cluster is healthy again, and nothing may remain reported as blocked.
-//! `fixture.send(partition)` offers one event, and returns whether the partition has accepted it.
+//! The simulated topic has two partitions, and `fixture.leaders` holds the broker ID of each one's
+//! leader. Whatever has happened, both must accept events once the cluster is healthy again, and
+//! nothing may remain reported as blocked. `fixture.send(partition)` offers one event, and returns
+//! whether the partition has accepted it.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -15,7 +16,8 @@ fn the_monitor_recovers_from_any_history_of_faults() {
     for seed in 0..100 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut fixture = MonitorFixture::with_open_partitions(2);
-        // With several producers, the monitor has an additional timeout for overdue partitions, so cover both cases.
+        // With several producers, the monitor has an additional timeout for overdue partitions, so
+        // cover both cases.
         fixture.client.has_several_producers = random.random_bool(0.5);
 
         // Apply 30 random changes, up to 30 s apart.
@@ -50,7 +52,8 @@ fn apply_random_change(fixture: &mut MonitorFixture, random: &mut SmallRng) {
         1 => fixture.leaders.clear(),
         2 => fixture.leaders = vec![1, NO_LEADER],
         3 => fixture.leaders = vec![1, 2],
-        // A full memory window in the relay makes the monitor give up sooner on a leader that acknowledges nothing.
+        // A full memory window in the relay makes the monitor give up sooner on a leader that
+        // acknowledges nothing.
         4 => fixture.monitor.on_window_full(),
         5 | 6 => fixture.acknowledge(partition),
         _ => {
@@ -59,8 +62,8 @@ fn apply_random_change(fixture: &mut MonitorFixture, random: &mut SmallRng) {
     }
 }
 
-/// Runs for one second, and asserts that the relay is told whenever a partition starts to accept events, and that a
-/// partition which accepts none has none in flight.
+/// Runs for one second, and asserts that the relay is told whenever a partition starts to accept
+/// events, and that a partition which accepts none has none in flight.
 fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
     let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
     fixture.run_seconds(1);

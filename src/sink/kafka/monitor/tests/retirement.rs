@@ -53,13 +53,15 @@ fn a_topic_that_grew_while_retired_opens_only_with_its_new_partition_count() {
 
 #[test]
 fn producers_that_cannot_use_a_new_partition_count_are_replaced_before_the_topic_opens() {
-    // A topic with fewer partitions was recreated, so the producers' sequence numbers no longer match it. A topic that has grown needs new
-    // producers only if there are several, because lookups refresh only the first one's metadata.
+    // A topic with fewer partitions was recreated, so the producers' sequence numbers no longer
+    // match it. A topic that has grown needs new producers only if there are several, because
+    // lookups refresh only the first one's metadata.
     for (count, has_several_producers) in [(1, false), (4, true)] {
         let mut fixture = fixture_with_retired_topic();
         fixture.client.has_several_producers = has_several_producers;
         fixture.leaders = vec![1; count];
-        // The event ends the retirement. The first lookup then causes the replacement, and the second opens the topic.
+        // The event ends the retirement. The first lookup then causes the replacement, and the
+        // second opens the topic.
         fixture.send(0);
         fixture.run_seconds(1);
         assert!(!fixture.send(0));
@@ -83,9 +85,11 @@ fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions()
     fixture.run_seconds(1);
 
     fixture.topic.update(|topic| {
-        // A relay that has read only up to report 1 does not know the new count, so no count is usable yet.
+        // A relay that has read only up to report 1 does not know the new count, so no count is
+        // usable yet.
         assert_eq!(topic.state.announced_count(report_number), None);
-        // Events may still wait in the lane of the removed partition 1. Such lanes are announced after those of the existing partitions.
+        // Events may still wait in the lane of the removed partition 1. Such lanes are announced
+        // after those of the existing partitions.
         let removed = partition::lane(topic.index, 1);
         let last_announcement = topic.lane_announcements().pop();
         assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == removed));
@@ -105,11 +109,13 @@ fn an_active_topic_keeps_its_partition_count_until_the_next_session() {
 #[test]
 fn an_event_for_an_unknown_partition_of_a_retired_topic_waits_for_a_lookup() {
     fixture_with_retired_topic().topic.update(|topic| {
-        // Partition 7 may have been added since the retirement, so its event must wait instead of being rejected.
+        // Partition 7 may have been added since the retirement, so its event must wait instead of
+        // being rejected.
         let may_send = topic.state.request_lane(7);
         assert!(!may_send);
 
-        // The topic remembers the refused lane, and announces it after those of the known partitions, so that the event is offered again.
+        // The topic remembers the refused lane, and announces it after those of the known
+        // partitions, so that the event is offered again.
         let awaited = partition::lane(topic.index, 7);
         let last_announcement = topic.lane_announcements().pop();
         assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == awaited));
@@ -132,7 +138,8 @@ fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
 fn a_deleted_idle_topic_is_retired_without_a_block() {
     let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.leaders.clear();
-    // The next routine lookup finds the topic missing. Its lanes are announced, so that the relay offers any event that waits in them.
+    // The next routine lookup finds the topic missing. Its lanes are announced, so that the relay
+    // offers any event that waits in them.
     fixture.run_seconds(25);
     assert_eq!(fixture.take_reports(), ["relane", "room"]);
 }
@@ -162,7 +169,8 @@ fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
     assert!(fixture.is_retired && fixture.blocked.is_empty());
 }
 
-/// librdkafka keeps state for every topic that a producer has used, and only closing the producer frees it.
+/// librdkafka keeps state for every topic that a producer has used, and only closing the producer
+/// frees it.
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     let mut monitor = fixture_with_retired_topic().monitor;
@@ -178,8 +186,9 @@ fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     assert!(monitor.needs_new_producers(few_active_topics));
 }
 
-/// A retired topic may adopt a new partition count, which moves a key's next event to another partition. A restart would then redeliver
-/// the key's older, unconfirmed events to that partition, behind the newer event.
+/// A retired topic may adopt a new partition count, which moves a key's next event to another
+/// partition. A restart would then redeliver the key's older, unconfirmed events to that partition,
+/// behind the newer event.
 #[test]
 fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
     let mut fixture = MonitorFixture::with_open_partitions(2);

@@ -1,4 +1,5 @@
-//! Runs the pool against a model of the relay's slow start, librdkafka's request queue, and a broker with slow writes.
+//! Runs the pool against a model of the relay's slow start, librdkafka's request queue, and a
+//! broker with slow writes.
 //!
 //! The model is that of `merge_requests: false`. Each request carries the events of one partition,
 //! and a producer has at most `MAX_IN_FLIGHT` requests in flight, so more producers serve more
@@ -46,8 +47,9 @@ struct ModelRequest {
 struct ModelProducer {
     /// The partitions that the pool has assigned to this producer.
     partitions: Vec<usize>,
-    /// How often librdkafka's broker thread has woken. It determines the partition at which the search for the next request's events starts.
-    /// As in librdkafka, that start advances with every wakeup, even if no request can be sent. Partitions are therefore not served strictly
+    /// How often librdkafka's broker thread has woken. It determines the partition at which the
+    /// search for the next request's events starts. As in librdkafka, that start advances with
+    /// every wakeup, even if no request can be sent. Partitions are therefore not served strictly
     /// in turn, and some wait much longer than others.
     wakeups: usize,
     /// The one request that librdkafka builds ahead while the connection has no room for it.
@@ -98,7 +100,8 @@ struct SlowBrokerModel {
 }
 
 impl SlowBrokerModel {
-    /// Creates a model with one producer. Each growth doubles the pool, so a pool that reaches its maximum has the `sizes` 2, 4 and 8.
+    /// Creates a model with one producer. Each growth doubles the pool, so a pool that reaches its
+    /// maximum has the `sizes` 2, 4 and 8.
     fn new(partitions: usize, write_millis: fn(u64) -> u64) -> Self {
         let now = Instant::now();
         Self {
@@ -226,10 +229,12 @@ fn p99_latency_is_under_three_seconds_after_two_minutes_of_growth() {
     assert!(backlog < 200, "{backlog}");
 }
 
-/// The pool abandons a resize whose drain takes too long, and `step_pool` would panic on that action.
+/// The pool abandons a resize whose drain takes too long, and `step_pool` would panic on that
+/// action.
 #[test]
 fn a_drain_has_time_for_one_request_per_partition() {
-    // Draining the first producer takes about 26 s: 256 partitions need one request each, five at a time, at 500 ms per write.
+    // Draining the first producer takes about 26 s: 256 partitions need one request each, five at a
+    // time, at 500 ms per write.
     let mut model = SlowBrokerModel::new(256, |_| 500);
     model.run_seconds(120);
     assert_eq!(model.sizes, [2, 4, 8]);

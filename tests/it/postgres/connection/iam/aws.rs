@@ -1,7 +1,9 @@
-//! Mocks STS, the container credentials endpoint and the instance metadata service for the `aws_iam` tests.
+//! Mocks STS, the container credentials endpoint and the instance metadata service for the
+//! `aws_iam` tests.
 //!
-//! Each access key ID names its source, so that a test can tell which credentials the relay used. Every secret contains
-//! `hush`, which the tests search for in the relay's output. All functions return an HTTP status and a body.
+//! Each access key ID names its source, so that a test can tell which credentials the relay used.
+//! Every secret contains `hush`, which the tests search for in the relay's output. All functions
+//! return an HTTP status and a body.
 
 use serde_json::json;
 
@@ -25,7 +27,8 @@ pub(super) fn respond(request: &str) -> (u16, String) {
         "/pod" if has("authorization: hush-token") => json_credentials("POD", FAR_FUTURE),
         "/expired" => json_credentials("OLD", "2001-01-01T00:00:00Z"),
         "/busy" => (429, String::new()),
-        // These paths belong to the instance metadata service. They return a session token, the role's name and its credentials.
+        // These paths belong to the instance metadata service. They return a session token, the
+        // role's name and its credentials.
         "/latest/api/token" => (200, "hush-token".to_owned()),
         "/latest/meta-data/iam/security-credentials/" => (200, "relay".to_owned()),
         "/latest/meta-data/iam/security-credentials/relay" => {

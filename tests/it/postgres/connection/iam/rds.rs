@@ -1,5 +1,6 @@
-//! Mocks an RDS endpoint for the `aws_iam` tests. Like RDS, it requests a cleartext password over TLS. It records that
-//! password, which is the IAM token, and can then forward the connection to a real server.
+//! Mocks an RDS endpoint for the `aws_iam` tests. Like RDS, it requests a cleartext password over
+//! TLS. It records that password, which is the IAM token, and can then forward the connection to a
+//! real server.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -34,8 +35,9 @@ pub(super) struct MockRds {
 type Logins = Arc<Mutex<Vec<(String, String)>>>;
 
 impl MockRds {
-    /// Starts a mock that forwards connections to the PostgreSQL server at `upstream_port`. With `None`, it rejects each login
-    /// as a server that is starting up does, so that the client tries its next host.
+    /// Starts a mock that forwards connections to the PostgreSQL server at `upstream_port`. With
+    /// `None`, it rejects each login as a server that is starting up does, so that the client
+    /// tries its next host.
     pub(super) async fn start(upstream_port: Option<u16>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -107,8 +109,8 @@ async fn serve(
     copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 
-/// Authenticates to the real server by SCRAM, with the password that every test's relay role has. The server's
-/// `AuthenticationOk` stays unread, so that it reaches the client.
+/// Authenticates to the real server by SCRAM, with the password that every test's relay role has.
+/// The server's `AuthenticationOk` stays unread, so that it reaches the client.
 async fn log_in(server: &mut TcpStream) -> io::Result<()> {
     // Skip `AuthenticationSASL`, which lists the mechanisms.
     read_message(server).await?;

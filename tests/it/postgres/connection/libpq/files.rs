@@ -1,4 +1,5 @@
-//! Generates the certificates, keys and certificate revocation lists (CRLs) for the tests that compare the relay with psql.
+//! Generates the certificates, keys and certificate revocation lists (CRLs) for the tests that
+//! compare the relay with psql.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,8 +22,9 @@ use tempfile::TempDir;
 /// The serial number of every issued certificate, so that one CRL entry revokes them all.
 const SERIAL: u32 = 7;
 
-/// Describes a leaf certificate, which is that of a server or a client. OpenSSL builds it, because rcgen supports neither
-/// X.509 version 1 (`is_version_1`) nor a key on the curve P-521 (`is_p521`).
+/// Describes a leaf certificate, which is that of a server or a client. OpenSSL builds it, because
+/// rcgen supports neither X.509 version 1 (`is_version_1`) nor a key on the curve P-521
+/// (`is_p521`).
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     pub(super) common_name: &'static str,
@@ -31,7 +33,8 @@ pub(super) struct Leaf {
     pub(super) is_version_1: bool,
     pub(super) is_p521: bool,
     pub(super) is_expired: bool,
-    /// Whether the subject is that of the CA instead of `common_name`. OpenSSL mistakes such a certificate for self-signed.
+    /// Whether the subject is that of the CA instead of `common_name`. OpenSSL mistakes such a
+    /// certificate for self-signed.
     pub(super) has_issuers_subject: bool,
     /// Whether the certificate is a self-signed CA certificate, as `openssl req -x509` creates it.
     pub(super) is_self_signed: bool,
@@ -50,8 +53,9 @@ pub(super) struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Creates a CA, a client certificate for the role `certified` and three CRLs. The client's key is written in four forms:
-    /// plain PEM, encrypted with the passphrase `hush`, DER, and world-readable.
+    /// Creates a CA, a client certificate for the role `certified` and three CRLs. The client's key
+    /// is written in four forms: plain PEM, encrypted with the passphrase `hush`, DER, and
+    /// world-readable.
     pub(super) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -65,7 +69,8 @@ impl TlsFiles {
         let encrypted = key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), b"hush");
         this.write("encrypted.key", &encrypted.unwrap());
         this.write("client.der", &key.private_key_to_der().unwrap());
-        // `write` makes every `.pem` file world-readable, so this copy tests a key whose permissions libpq rejects.
+        // `write` makes every `.pem` file world-readable, so this copy tests a key whose
+        // permissions libpq rejects.
         this.copy("client.key", "readable.pem");
 
         // The last argument is the year in which the CRL expires.
@@ -88,7 +93,8 @@ impl TlsFiles {
         self.write(to, &self.read(from));
     }
 
-    /// Issues a certificate, writes it to `<name>.pem` and its key to `<name>.key`, and returns the key.
+    /// Issues a certificate, writes it to `<name>.pem` and its key to `<name>.key`, and returns the
+    /// key.
     pub(super) fn issue(&self, name: &str, leaf: &Leaf) -> PKey<Private> {
         let curve = if leaf.is_p521 { Nid::SECP521R1 } else { Nid::X9_62_PRIME256V1 };
         let key = EcKey::generate(&EcGroup::from_curve_name(curve).unwrap()).unwrap();
@@ -138,7 +144,8 @@ impl TlsFiles {
         key
     }
 
-    /// Writes a CRL that revokes `serials` to `<name>.crl`, and to the directory `<name>` in the layout of `openssl rehash`.
+    /// Writes a CRL that revokes `serials` to `<name>.crl`, and to the directory `<name>` in the
+    /// layout of `openssl rehash`.
     fn write_crl(&self, name: &str, serials: &[u32], until_year: i32) {
         let this_update = date_time_ymd(2020, 1, 1);
         let revoked = |serial: &u32| RevokedCertParams {
@@ -168,7 +175,8 @@ impl TlsFiles {
         X509::from_pem(&self.read("ca.pem")).unwrap()
     }
 
-    /// Writes a file. Only `.pem` files are world-readable, because libpq rejects a key that others can read.
+    /// Writes a file. Only `.pem` files are world-readable, because libpq rejects a key that others
+    /// can read.
     fn write(&self, name: &str, bytes: &[u8]) {
         let path = self.home.path().join(name);
         fs::write(&path, bytes).unwrap();

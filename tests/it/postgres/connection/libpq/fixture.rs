@@ -1,5 +1,6 @@
-//! Provides the fixture that compares three clients: psql, the relay's SQL connection and its replication connection.
-//! Its server has a role for each authentication method. Mismatches are collected, so that one run shows all of them.
+//! Provides the fixture that compares three clients: psql, the relay's SQL connection and its
+//! replication connection. Its server has a role for each authentication method. Mismatches are
+//! collected, so that one run shows all of them.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -16,8 +17,10 @@ use crate::support::{PrivatePostgres, Server, Sql, wait_until};
 
 /// The server's access rules. Each role is named after how it logs in:
 ///
-/// - `anyhow` may connect with or without TLS, `plain` only without it, and `encrypted` only with it. None needs a password.
-/// - `hashed` uses MD5, `clear` a cleartext password, `certified` a client certificate, and `scram` the last rule's SCRAM.
+/// - `anyhow` may connect with or without TLS, `plain` only without it, and `encrypted` only with
+///   it. None needs a password.
+/// - `hashed` uses MD5, `clear` a cleartext password, `certified` a client certificate, and `scram`
+///   the last rule's SCRAM.
 /// - `twofold` needs SCRAM with TLS, but no password without it.
 /// - `exposed` must send a cleartext password on an unencrypted connection.
 const PG_HBA_CONF: &str = "\
@@ -33,7 +36,8 @@ hostnossl all exposed   all password
 host      all plain,encrypted,certified,exposed all reject
 host      all all       all scram-sha-256
 ";
-/// The roles whose passwords are stored for SCRAM. The role `hashed` is created separately, with an MD5 hash.
+/// The roles whose passwords are stored for SCRAM. The role `hashed` is created separately, with an
+/// MD5 hash.
 const ROLES: [&str; 8] =
     ["anyhow", "plain", "encrypted", "scram", "clear", "certified", "twofold", "exposed"];
 const IS_ENCRYPTED_QUERY: &str =
@@ -94,10 +98,12 @@ impl Fixture {
         self.set_server_parameter("ssl", "on").await;
     }
 
-    /// Changes a server setting, and waits until new connections use it and the server's current files.
+    /// Changes a server setting, and waits until new connections use it and the server's current
+    /// files.
     ///
-    /// A unique `log_line_prefix` shows when the reload has reached the administrator's SQL session. The postmaster has then
-    /// begun its own reload, and accepts no connection until it has finished.
+    /// A unique `log_line_prefix` shows when the reload has reached the administrator's SQL
+    /// session. The postmaster has then begun its own reload, and accepts no connection until
+    /// it has finished.
     pub(super) async fn set_server_parameter(&mut self, name: &str, value: &str) {
         self.reloads += 1;
         let unique_prefix = format!("reload {}", self.reloads);
@@ -123,8 +129,9 @@ impl Fixture {
         self.expect_psql_and_relay(environment, parameters, verdict, verdict).await;
     }
 
-    /// Connects with each client, and records a mismatch unless it reaches its expected verdict. `parameters` is the URL's
-    /// query string. In it and in `environment`, `$` expands to the home directory.
+    /// Connects with each client, and records a mismatch unless it reaches its expected verdict.
+    /// `parameters` is the URL's query string. In it and in `environment`, `$` expands to the
+    /// home directory.
     pub(super) async fn expect_psql_and_relay(
         &mut self,
         environment: &[(&str, &str)],

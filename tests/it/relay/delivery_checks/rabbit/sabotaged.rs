@@ -1,10 +1,11 @@
-//! Tests that the checker, which compares the committed events with those in the queues, detects each sabotage of the
-//! relay's handling of RabbitMQ's returns and nacks.
+//! Tests that the checker, which compares the committed events with those in the queues, detects
+//! each sabotage of the relay's handling of RabbitMQ's returns and nacks.
 //!
-//! A `Fixture` is an initialized outbox, a virtual host with bound queues, and the settings of a relay between them.
+//! A `Fixture` is an initialized outbox, a virtual host with bound queues, and the settings of a
+//! relay between them.
 //!
-//! Running a `Workload` writes random events, and returns their *history*. The string passed to `Fixture::new` only becomes part of
-//! the virtual host's name.
+//! Running a `Workload` writes random events, and returns their *history*. The string passed to
+//! `Fixture::new` only becomes part of the virtual host's name.
 
 use serde_json::json;
 
@@ -12,7 +13,8 @@ use super::Fixture;
 use crate::checker::{History, Report, Workload, judge_queues};
 use crate::support::{RabbitVersion, Relay, wait_until};
 
-/// The relay treats an unroutable message as delivered, because RabbitMQ acks the message after returning it.
+/// The relay treats an unroutable message as delivered, because RabbitMQ acks the message after
+/// returning it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_ignores_returns_loses_events() {
     let fixture = Fixture::new(RabbitVersion::Newest, "ignore").await;

@@ -1,8 +1,9 @@
-//! Tests that RabbitMQ user names, passwords and virtual hosts may contain any character, and that the relay never
-//! prints the password.
+//! Tests that RabbitMQ user names, passwords and virtual hosts may contain any character, and that
+//! the relay never prints the password.
 //!
-//! The fixture has an initialized outbox, whose events go through the sink `tasks` to a queue. `node.management` calls RabbitMQ's
-//! management API, with a path that is given as a list of segments.
+//! The fixture has an initialized outbox, whose events go through the sink `tasks` to a queue.
+//! `node.management` calls RabbitMQ's management API, with a path that is given as a list of
+//! segments.
 
 use serde_json::json;
 
@@ -17,7 +18,8 @@ const PASSWORD: &str = "p@ss:w/rd?#%25 $é";
 async fn special_characters_in_amqp_credentials_work_and_passwords_stay_hidden(
     version: RabbitVersion,
 ) {
-    // This string becomes part of the virtual host's name, which thus has a slash, a percent sign, a space and a non-ASCII letter.
+    // This string becomes part of the virtual host's name, which thus has a slash, a percent sign,
+    // a space and a non-ASCII letter.
     let rabbit = Rabbit::create(version, "a25/%2f é");
     let node = rabbit.node();
     let vhost = rabbit.name().to_owned();
@@ -40,7 +42,8 @@ async fn special_characters_in_amqp_credentials_work_and_passwords_stay_hidden(
     // The log has the start of the password neither in plain nor in percent-encoded form.
     assert!(!relay.whole_log().contains("p@ss") && !relay.whole_log().contains("p%40ss"));
 
-    // The settings `username` and `password` override the URL and need no escaping. A wrong password is not printed.
+    // The settings `username` and `password` override the URL and need no escaping. A wrong
+    // password is not printed.
     let with_username = fixture
         .settings
         .clone()

@@ -16,17 +16,18 @@ fn kill_count() -> usize {
     small_unless_soak(8, 20)
 }
 
-/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats the unsettled events, and also
-/// those that were settled but not yet confirmed. This size is therefore well above what the workload writes between two status
-/// updates.
+/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats
+/// the unsettled events, and also those that were settled but not yet confirmed. This size is
+/// therefore well above what the workload writes between two status updates.
 const WINDOW_EVENTS: usize = 1000;
 
-/// The events go to a classic queue, a quorum queue and a stream. Duplicates must be identical to their originals and
-/// bounded by the window, and every event that was confirmed before a kill must be in its queue.
+/// The events go to a classic queue, a quorum queue and a stream. Duplicates must be identical to
+/// their originals and bounded by the window, and every event that was confirmed before a kill must
+/// be in its queue.
 async fn crashes_lose_and_reorder_nothing_over_rabbitmq(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, /* name hint */ "a03");
-    // Create one queue for each of the workload's three aggregate types, each of a different kind. `layout_queues` returns their
-    // names.
+    // Create one queue for each of the workload's three aggregate types, each of a different kind.
+    // `layout_queues` returns their names.
     rabbit.create_mixed_layout();
     let database = Database::create(version.postgres(), /* name hint */ "a03").await;
     database.create_outbox().await;
@@ -61,8 +62,8 @@ async fn crashes_lose_and_reorder_nothing_over_rabbitmq(version: RabbitVersion) 
     judge_queues(&history, messages).assert_clean();
 
     let duplicates = count_redelivered(messages, count_before_restart);
-    // Only whole transactions are confirmed, so the duplicates may exceed the window by one transaction. A transaction of the
-    // workload writes to at most three aggregates.
+    // Only whole transactions are confirmed, so the duplicates may exceed the window by one
+    // transaction. A transaction of the workload writes to at most three aggregates.
     let max_rows_per_aggregate = workload.rows.end();
     let bound = WINDOW_EVENTS + 3 * max_rows_per_aggregate;
     assert!(duplicates <= bound, "{duplicates} messages were sent again, more than {bound}");
@@ -78,8 +79,8 @@ fn count_redelivered(messages: &[Message], from: usize) -> usize {
     messages[from..].iter().filter(|message| earlier.contains(&message.id())).count()
 }
 
-/// Reads until every confirmed event has been seen. No relay may be running, so that an event that was confirmed before
-/// its delivery makes the read time out.
+/// Reads until every confirmed event has been seen. No relay may be running, so that an event that
+/// was confirmed before its delivery makes the read time out.
 async fn assert_confirmed_events_delivered(database: &Database, reader: &mut RabbitReader) {
     let confirmed = database.confirmed().await.unwrap();
     // This lists each event's ID with the end LSN of its transaction.

@@ -1,6 +1,8 @@
-//! Tests that the relay confirms nothing to PostgreSQL while a full RabbitMQ queue rejects its events.
+//! Tests that the relay confirms nothing to PostgreSQL while a full RabbitMQ queue rejects its
+//! events.
 //!
-//! The fixture has an outbox, and a queue `order` that is bound to `EXCHANGE` with the routing key `order`.
+//! The fixture has an outbox, and a queue `order` that is bound to `EXCHANGE` with the routing key
+//! `order`.
 
 use serde_json::json;
 
@@ -11,14 +13,16 @@ on_rabbitmq!(events_that_a_full_queue_rejects_are_not_confirmed);
 
 const ROWS: u32 = 20;
 
-/// The relay reports the cause while the queue is full, and afterwards delivers every event in order.
+/// The relay reports the cause while the queue is full, and afterwards delivers every event in
+/// order.
 async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersion) {
     // This is only a label in the name of the test's virtual host.
     let name_hint = "a04";
     let rabbit = Rabbit::create(version, name_hint);
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
-        // `halting` keeps rejected events from being parked. The short timeout makes the relay report its position to the
-        // walsender often, which shortens the wait for three such status updates below.
+        // `halting` keeps rejected events from being parked. The short timeout makes the relay
+        // report its position to the walsender often, which shortens the wait for three
+        // such status updates below.
         settings.halting().with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
@@ -45,7 +49,8 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
         }
     }
 
-    // The first event must stay unconfirmed while the relay sends three more status updates to the walsender.
+    // The first event must stay unconfirmed while the relay sends three more status updates to the
+    // walsender.
     database
         .check_during_status_updates(/* count */ 3, async |_| {
             let confirmed = database.confirmed().await.unwrap();

@@ -1,9 +1,11 @@
-//! Tests that the relay keeps its replication connection and bounds its memory while RabbitMQ hangs for several times
-//! `wal_sender_timeout`. An idle relay keeps the connection too, whether RabbitMQ responds or not.
+//! Tests that the relay keeps its replication connection and bounds its memory while RabbitMQ hangs
+//! for several times `wal_sender_timeout`. An idle relay keeps the connection too, whether RabbitMQ
+//! responds or not.
 //!
-//! The fixture has an initialized outbox, whose events go through the sink `tasks` to the queue `order`. `write_padded_events`
-//! commits one transaction with an event for each number. `check_during_status_updates` repeats a check until the relay has sent the
-//! given number of further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
+//! The fixture has an initialized outbox, whose events go through the sink `tasks` to the queue
+//! `order`. `write_padded_events` commits one transaction with an event for each number.
+//! `check_during_status_updates` repeats a check until the relay has sent the given number of
+//! further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
 
 use super::{Fixture, assert_in_order};
 use crate::support::{
@@ -15,7 +17,8 @@ on_rabbitmq!(a_hanging_rabbitmq_causes_no_replication_timeout);
 
 const WAL_SENDER_TIMEOUT: &str = "2s";
 
-/// Returns how many status updates span three timeouts, or twelve in a soak run. The relay sends four per timeout.
+/// Returns how many status updates span three timeouts, or twelve in a soak run. The relay sends
+/// four per timeout.
 fn status_updates_per_phase() -> usize {
     small_unless_soak(12, 48)
 }
@@ -25,7 +28,8 @@ const ROWS: usize = 16_000;
 const PADDING_BYTES: usize = 2000;
 
 async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion) {
-    // No other test uses `broker` meanwhile, so it can be suspended. `rabbit` is a virtual host on it, with an arbitrary name.
+    // No other test uses `broker` meanwhile, so it can be suspended. `rabbit` is a virtual host on
+    // it, with an arbitrary name.
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a07");
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
@@ -42,7 +46,8 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
     assert_connected_while_idle(database, walsender_pid).await;
     assert_eq!(reconnects(&relay, &[]).await, 0.0, "a healthy silence");
 
-    // The broker hangs during two transactions. The first fits into the window, and the second overflows it.
+    // The broker hangs during two transactions. The first fits into the window, and the second
+    // overflows it.
     broker.signal("STOP");
     fixture.write_padded_events(1..=ROWS / 10, PADDING_BYTES).await;
     // This is the end of the first transaction, which must stay unconfirmed.
@@ -73,7 +78,8 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
     assert_in_order(reader.read_to_end().await, ROWS);
 }
 
-/// Asserts that the replication connection survives several timeouts during which nothing is written.
+/// Asserts that the replication connection survives several timeouts during which nothing is
+/// written.
 async fn assert_connected_while_idle(database: &Database, walsender_pid: u32) {
     database
         .check_during_status_updates(status_updates_per_phase(), async |walsender| {
@@ -82,7 +88,8 @@ async fn assert_connected_while_idle(database: &Database, walsender_pid: u32) {
         .await;
 }
 
-/// Returns the number of reconnects that have all of `labels`. Without labels, it counts those to both PostgreSQL and RabbitMQ.
+/// Returns the number of reconnects that have all of `labels`. Without labels, it counts those to
+/// both PostgreSQL and RabbitMQ.
 async fn reconnects(relay: &Relay, labels: &[&str]) -> f64 {
     relay.counter("pgoutbox_reconnects_total", labels).await
 }

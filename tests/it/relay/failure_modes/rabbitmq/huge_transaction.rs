@@ -1,12 +1,13 @@
-//! Tests that a huge transaction is delivered to RabbitMQ in bounded memory, and is confirmed only after its last row.
-//! If the relay is killed halfway, the next one reads the transaction again.
+//! Tests that a huge transaction is delivered to RabbitMQ in bounded memory, and is confirmed only
+//! after its last row. If the relay is killed halfway, the next one reads the transaction again.
 //!
-//! The transaction has 32,000 rows, or a million with `PGOUTBOX_SOAK` set, so that it exceeds the window. Half of them come
-//! from `INSERT`, and half from `COPY`, which writes multi-insert WAL records. Meanwhile, another SQL session keeps
-//! committing single `payment` events.
+//! The transaction has 32,000 rows, or a million with `PGOUTBOX_SOAK` set, so that it exceeds the
+//! window. Half of them come from `INSERT`, and half from `COPY`, which writes multi-insert WAL
+//! records. Meanwhile, another SQL session keeps committing single `payment` events.
 //!
-//! The relay publishes each event to `EXCHANGE`, with its aggregate type as the routing key. `rabbit.bind` takes an exchange, a
-//! queue and a routing key. `database.transaction` commits its statements together, and returns the LSN at which that commit ends.
+//! The relay publishes each event to `EXCHANGE`, with its aggregate type as the routing key.
+//! `rabbit.bind` takes an exchange, a queue and a routing key. `database.transaction` commits its
+//! statements together, and returns the LSN at which that commit ends.
 
 use serde_json::json;
 
@@ -25,8 +26,9 @@ const MESSAGES_PER_CHECK: usize = 2000;
 async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: RabbitVersion) {
     let rows = small_unless_soak(32_000, 1_000_000);
     let rabbit = Rabbit::create(version, /* name hint */ "a17");
-    // The fixture has an outbox, and a queue `order` that receives the transaction's rows. With this short timeout, the server would
-    // disconnect a relay that is too busy to answer it. The checks of the walsender's PID below prove that this never happens.
+    // The fixture has an outbox, and a queue `order` that receives the transaction's rows. With
+    // this short timeout, the server would disconnect a relay that is too busy to answer it.
+    // The checks of the walsender's PID below prove that this never happens.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         settings.with("source.postgres.wal_sender_timeout", "2s")
     })
@@ -39,7 +41,8 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     let half = rows as u64 / 2;
     let first = insert_rows_sql(1..=half);
     let second = copy_rows_sql(half + 1..=2 * half);
-    // The last row has no queue until the first relay is killed, so that relay cannot finish the transaction.
+    // The last row has no queue until the first relay is killed, so that relay cannot finish the
+    // transaction.
     let last = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('late', 'a', 'x')";
     let transaction_end = database.transaction(&format!("{first}; {second}; {last}")).await;
 

@@ -1,8 +1,9 @@
-//! Tests a RabbitMQ memory alarm, which blocks all publishers. The relay reports the alarm, waits with its replication
-//! connection open, and sends no duplicates afterwards.
+//! Tests a RabbitMQ memory alarm, which blocks all publishers. The relay reports the alarm, waits
+//! with its replication connection open, and sends no duplicates afterwards.
 //!
-//! `write_padded_events` commits one transaction with an event for each number. `check_during_status_updates` repeats a check until
-//! the relay has sent the given number of further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
+//! `write_padded_events` commits one transaction with an event for each number.
+//! `check_during_status_updates` repeats a check until the relay has sent the given number of
+//! further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
 
 use super::{Fixture, deduplicated};
 use crate::support::{
@@ -17,7 +18,8 @@ const PADDING_BYTES: usize = 10;
 async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(version: RabbitVersion) {
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a24");
-    // The fixture has an initialized outbox whose events go through the sink `tasks` to the queue `order`.
+    // The fixture has an initialized outbox whose events go through the sink `tasks` to the queue
+    // `order`.
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
             .with("source.postgres.wal_sender_timeout", "2s")
@@ -46,7 +48,8 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
     assert_eq!(blocked, Some(1.0));
 
     database
-        // The relay sends four status updates per `wal_sender_timeout`, so this spans three timeouts, or twelve in a soak run.
+        // The relay sends four status updates per `wal_sender_timeout`, so this spans three
+        // timeouts, or twelve in a soak run.
         .check_during_status_updates(small_unless_soak(12, 48), async |walsender| {
             assert_eq!(walsender.pid, walsender_pid, "the replication connection was lost");
             assert!(database.confirmed().await.unwrap() < end);

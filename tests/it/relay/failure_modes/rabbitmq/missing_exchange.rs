@@ -1,5 +1,5 @@
-//! Tests an event whose exchange does not exist, which makes RabbitMQ close the channel with error 404. The relay
-//! reports and holds that event, and retries the other events of the channel.
+//! Tests an event whose exchange does not exist, which makes RabbitMQ close the channel with
+//! error 404. The relay reports and holds that event, and retries the other events of the channel.
 
 use serde_json::json;
 
@@ -10,7 +10,8 @@ in_fast_suite!(a_missing_exchange_blocks_only_its_own_events);
 
 async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, /* name hint */ "a16");
-    // The fixture has an outbox and a queue `order`. With `halting`, a rejected event halts the relay and is not parked.
+    // The fixture has an outbox and a queue `order`. With `halting`, a rejected event halts the
+    // relay and is not parked.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         // Orders go to the fixture's exchange. The aggregate type `gone` names an exchange that does not exist.
         settings.with(
@@ -25,7 +26,8 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     let database = &fixture.database;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // Each event has its own transaction and key, and the payload `{"n": n}`. Only event 4 goes to the missing exchange.
+    // Each event has its own transaction and key, and the payload `{"n": n}`. Only event 4 goes to
+    // the missing exchange.
     for n in 1..=6u32 {
         let aggregate_type = if n == 4 { "gone" } else { "order" };
         database.insert(aggregate_type, &n.to_string(), n).await;
@@ -44,7 +46,8 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     // The five other events arrive, but the fourth transaction stays unconfirmed.
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
     reader.read_until("its neighbours", |read| deduplicated(read).len() >= 5).await;
-    // `commit_end_lsns` has the end of each transaction in commit order, so index 3 belongs to event 4.
+    // `commit_end_lsns` has the end of each transaction in commit order, so index 3 belongs to
+    // event 4.
     let end = database.commit_end_lsns().await[3];
     assert!(database.confirmed().await.unwrap() < end);
 

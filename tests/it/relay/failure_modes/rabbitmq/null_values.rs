@@ -1,5 +1,6 @@
-//! Tests that consumers can tell a NULL payload from an empty one. An AMQP message always has a body, so the header
-//! `pgoutbox-null` marks NULL. Events with a NULL or empty aggregate ID are delivered too.
+//! Tests that consumers can tell a NULL payload from an empty one. An AMQP message always has a
+//! body, so the header `pgoutbox-null` marks NULL. Events with a NULL or empty aggregate ID are
+//! delivered too.
 
 use super::Fixture;
 use crate::support::{Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay};
@@ -28,7 +29,8 @@ async fn null_and_empty_payloads_are_delivered_and_distinguishable(version: Rabb
     };
     let mut messages: Vec<_> = reader.read_count(4).await.iter().map(summarize).collect();
     messages.sort();
-    // Each entry has the event type, the body, and whether the message has the header `pgoutbox-null`.
+    // Each entry has the event type, the body, and whether the message has the header
+    // `pgoutbox-null`.
     let expected = [("a", "", true), ("b", "", false), ("c", "v", false), ("d", "v", false)];
     assert_eq!(
         messages,

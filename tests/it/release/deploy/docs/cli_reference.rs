@@ -1,5 +1,5 @@
-//! Generates `docs/cli.md` from the `--help` output of every command, and tests that the committed page is up to date.
-//! With `PGOUTBOX_UPDATE_DOCS` set, the test rewrites the page.
+//! Generates `docs/cli.md` from the `--help` output of every command, and tests that the committed
+//! page is up to date. With `PGOUTBOX_UPDATE_DOCS` set, the test rewrites the page.
 
 use std::process::Command;
 use std::sync::LazyLock;
@@ -28,7 +28,8 @@ Every command that reads a configuration takes these options, so the sections be
 | `-h`, `--help` | Print help |
 ";
 
-/// Matches the entry of a common option in the help, including its description, which is indented by ten spaces.
+/// Matches the entry of a common option in the help, including its description, which is indented
+/// by ten spaces.
 static COMMON_OPTION_ENTRY: LazyLock<Regex> = LazyLock::new(|| {
     let first_line = r"(?:  -c, --config <FILE>|      --shard <INDEX>|  -h, --help).*\n";
     Regex::new(&format!(r"(?m)^{first_line}(?:\n? {{10}}.*\n)*")).unwrap()
@@ -55,7 +56,8 @@ fn the_page_matches_the_help() {
     );
 }
 
-/// Returns the Markdown sections of a command, such as `["pgoutbox", "parked"]`, and of all its subcommands.
+/// Returns the Markdown sections of a command, such as `["pgoutbox", "parked"]`, and of all its
+/// subcommands.
 fn sections(command_path: &[&str]) -> String {
     // Clear the environment, because the help shows the current values of environment variables.
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
@@ -77,8 +79,9 @@ fn without_common_options(help: &str) -> String {
     let help = COMMON_OPTION_ENTRY.replace_all(help, "");
     let blank_lines = Regex::new(r"\n{3,}").unwrap();
     let help = blank_lines.replace_all(&help, "\n\n");
-    // Removing an entry can leave a blank line after `Options:`. If an indented option follows, remove only that blank line.
-    // Otherwise no option is left, so remove the heading too, whether it is in the middle or at the end.
+    // Removing an entry can leave a blank line after `Options:`. If an indented option follows,
+    // remove only that blank line. Otherwise no option is left, so remove the heading too,
+    // whether it is in the middle or at the end.
     let help = help.replace("Options:\n\n  ", "Options:\n  ").replace("Options:\n\n", "");
     help.trim_end().trim_end_matches("Options:").trim_end().to_owned()
 }

@@ -1,5 +1,6 @@
-//! Tests that the YAML examples in the documentation are valid configurations, and that code which a page quotes from a
-//! file is still in that file. Each test requires a minimum number of examples, so that it cannot pass by finding none.
+//! Tests that the YAML examples in the documentation are valid configurations, and that code which
+//! a page quotes from a file is still in that file. Each test requires a minimum number of
+//! examples, so that it cannot pass by finding none.
 
 use pgoutbox::internals::config::Config;
 use serde_json::{Value, json};
@@ -51,10 +52,11 @@ fn quoted_code_is_in_its_file() {
     assert!(count > 15, "only {count} quotes");
 }
 
-/// Parses `block` as a relay configuration, or as Helm values that have one under `config`. Returns `None` for any other
-/// valid YAML.
+/// Parses `block` as a relay configuration, or as Helm values that have one under `config`. Returns
+/// `None` for any other valid YAML.
 fn load(block: &str) -> Result<Option<Config>, String> {
-    // The examples' secret files do not exist here, so substitute a value that is long enough for any secret.
+    // The examples' secret files do not exist here, so substitute a value that is long enough for
+    // any secret.
     let block =
         regex::Regex::new(r"\$\{file:[^}]+\}").unwrap().replace_all(block, "secret".repeat(6));
     let document: Value = serde_saphyr::from_str(&block).map_err(|error| error.to_string())?;
@@ -63,7 +65,8 @@ fn load(block: &str) -> Result<Option<Config>, String> {
         return Ok(None);
     }
 
-    // An example that says how to reach its database must load as it is. Any other is an excerpt, which is completed first.
+    // An example that says how to reach its database must load as it is. Any other is an excerpt,
+    // which is completed first.
     let is_complete = ["/source/postgres/url", "/source/cassandra"]
         .iter()
         .any(|pointer| document.pointer(pointer).is_some());
@@ -74,7 +77,8 @@ fn load(block: &str) -> Result<Option<Config>, String> {
     config.map(Some).map_err(|error| error.to_string())
 }
 
-/// Returns a placeholder for an environment variable of an example. The relay's own variables stay unset.
+/// Returns a placeholder for an environment variable of an example. The relay's own variables stay
+/// unset.
 fn example_variable(name: &str) -> Option<String> {
     if name.starts_with("PGOUTBOX_") {
         return None;

@@ -1,5 +1,6 @@
-//! Tests that links in the documentation, and references to it from other files, point to existing files and headings.
-//! The tests require a minimum number of links, so that they cannot pass by finding none.
+//! Tests that links in the documentation, and references to it from other files, point to existing
+//! files and headings. The tests require a minimum number of links, so that they cannot pass by
+//! finding none.
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +33,8 @@ fn pages_named_in_code_and_configuration_exist() {
     let reference = Regex::new(r"\bdocs/[\w/-]+\.md(#[\w-]+)?").unwrap();
     let mut checked = 0;
     let mut broken = Vec::new();
-    // `files_below` omits hidden folders, so add `.github`. The links of Markdown pages are checked above.
+    // `files_below` omits hidden folders, so add `.github`. The links of Markdown pages are checked
+    // above.
     let workflows = files_below(&repo_path(".github"));
     for file in
         files_below(&repo_path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file))
@@ -56,7 +58,8 @@ fn the_table_of_contents_lists_every_page() {
     let mut unlisted = Vec::new();
     for page in files_below(&repo_path("docs")).into_iter().filter(|file| is_markdown(file)) {
         let name = page.strip_prefix(repo_path("docs")).unwrap().to_str().unwrap().to_owned();
-        // `README.md` is the table of contents itself, and the runbooks are linked from the table of alerts in `docs/alerts.md`.
+        // `README.md` is the table of contents itself, and the runbooks are linked from the table
+        // of alerts in `docs/alerts.md`.
         let is_listed_elsewhere = name == "README.md" || name.starts_with("runbooks/");
         if !is_listed_elsewhere && !listed.contains(&name) {
             unlisted.push(name);
@@ -65,7 +68,8 @@ fn the_table_of_contents_lists_every_page() {
     assert!(unlisted.is_empty(), "docs/README.md does not list {unlisted:?}");
 }
 
-/// Released binaries mention these pages in their messages, so the pages must not be renamed or removed.
+/// Released binaries mention these pages in their messages, so the pages must not be renamed or
+/// removed.
 #[test]
 fn pages_mentioned_by_earlier_releases_still_exist() {
     let names = "cassandra configuration connection-strings debezium frameworks inbox kafka nats \
@@ -75,7 +79,8 @@ fn pages_mentioned_by_earlier_releases_still_exist() {
     }
 }
 
-/// Returns whether the file that `link` names relative to `page` exists, and has the link's anchor if there is one.
+/// Returns whether the file that `link` names relative to `page` exists, and has the link's anchor
+/// if there is one.
 fn resolves(page: &Path, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };

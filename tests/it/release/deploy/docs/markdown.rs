@@ -8,12 +8,14 @@ use regex::Regex;
 static FENCED_BLOCK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?ms)^( *)```(\w*)\n(.*?)^ *```$").unwrap());
 
-/// Matches an inline link, with its target in group 1, or a link definition, with its target in group 2. It also matches
-/// a code span without capturing anything, so that text within the span is not taken for a link.
+/// Matches an inline link, with its target in group 1, or a link definition, with its target in
+/// group 2. It also matches a code span without capturing anything, so that text within the span is
+/// not taken for a link.
 static LINK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?m)`[^`]*`|\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: +(\S+)").unwrap());
 
-/// Returns the content of each fenced code block in `language`, without the indentation of its fence.
+/// Returns the content of each fenced code block in `language`, without the indentation of its
+/// fence.
 pub(super) fn code_blocks(page: &str, language: &str) -> Vec<String> {
     let mut found = Vec::new();
     for block in FENCED_BLOCK.captures_iter(page) {

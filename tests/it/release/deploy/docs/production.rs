@@ -17,7 +17,8 @@ use crate::support::{
     Topics, Webhook,
 };
 
-/// A stand-in for `systemctl` that accepts only the page's arguments, and then starts the relay as the unit would.
+/// A stand-in for `systemctl` that accepts only the page's arguments, and then starts the relay as
+/// the unit would.
 const FAKE_SYSTEMCTL: &str = r#"
 systemctl() {
     [[ $* == 'enable --now pgoutbox' ]]
@@ -37,7 +38,8 @@ async fn the_commands_deploy_a_relay_over_tls() {
     let directory = TempDir::new().unwrap();
     let directory = directory.path();
 
-    // `PASSWORD` belongs to the test server's superuser, and `secret` to the test broker's SCRAM user.
+    // `PASSWORD` belongs to the test server's superuser, and `secret` to the test broker's SCRAM
+    // user.
     let values = [
         ("db.example.com:5432", &*format!("127.0.0.1:{}", server.cluster().port())),
         ("kafka.example.com:9093", &kafka.brokers_of(KafkaListener::Scram)),
@@ -48,14 +50,15 @@ async fn the_commands_deploy_a_relay_over_tls() {
         ("/etc/pgoutbox", directory.to_str().unwrap()),
     ];
     let page = replace_example_values(&read_repo_file("docs/production.md"), &values);
-    // The page's first shell block sets up the login to PostgreSQL, so each script starts with it. The second changes server
-    // settings.
+    // The page's first shell block sets up the login to PostgreSQL, so each script starts with it.
+    // The second changes server settings.
     let [log_in, configure_postgres, remaining @ ..] = &*code_blocks(&page, "sh") else {
         panic!("too few commands")
     };
 
     shell::run(directory, &format!("{log_in}{configure_postgres}")).await;
-    // The page has no commands for the next steps: restarting the server, and saving the configuration and the CA certificate.
+    // The page has no commands for the next steps: restarting the server, and saving the
+    // configuration and the CA certificate.
     assert!(server.stop("fast").has_stopped);
     server.start_again().await;
     fs::write(directory.join("pgoutbox.yaml"), &code_blocks(&page, "yaml")[0]).unwrap();
@@ -67,7 +70,8 @@ async fn the_commands_deploy_a_relay_over_tls() {
     // The page's commands send one test event to a topic of six partitions, and one test alert.
     let topics = Topics::named(&kafka.brokers(), "outbox.event.smoke-test");
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1, "{output}");
-    // `partitions` appends its argument to the name above, and returns that topic's partition count.
+    // `partitions` appends its argument to the name above, and returns that topic's partition
+    // count.
     assert_eq!(topics.partitions(""), 6);
     let alerts = format!("{:?}", alertmanager.requests());
     assert!(alerts.contains("PgoutboxTest"), "{alerts}");

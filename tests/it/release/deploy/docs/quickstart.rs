@@ -1,8 +1,9 @@
-//! Tests that the commands in `docs/quickstart.md` work as printed, for Kafka and for the page's two variants, which use a
-//! webhook and RabbitMQ.
+//! Tests that the commands in `docs/quickstart.md` work as printed, for Kafka and for the page's
+//! two variants, which use a webhook and RabbitMQ.
 //!
-//! The page creates the database `shop`, and writes one `InvoicePaid` event for the invoice `inv-17`, with the payload `{"cents":
-//! 4200}`. Its numbered steps come first, and are followed by the variants, whose headings start with "With".
+//! The page creates the database `shop`, and writes one `InvoicePaid` event for the invoice
+//! `inv-17`, with the payload `{"cents": 4200}`. Its numbered steps come first, and are followed by
+//! the variants, whose headings start with "With".
 
 use tempfile::TempDir;
 
@@ -26,7 +27,8 @@ async fn the_commands_deliver_an_event() {
     // The names of the page's database, role and slot are fixed, so it needs its own server.
     let server = PrivatePostgres::start(Server::Oldest, /* settings */ &[]).await;
     let topics = Topics::named(&kafka_brokers(), "outbox.event.invoice");
-    // Delete the topic of an earlier run. The empty suffix selects the topic with exactly the name above.
+    // Delete the topic of an earlier run. The empty suffix selects the topic with exactly the name
+    // above.
     if topics.exists("") {
         topics.delete("").await;
     }
@@ -60,7 +62,8 @@ async fn the_webhook_variant_delivers_an_event() {
     let mut steps = step_commands(&server);
     replace_sinks(&mut steps, &variant);
     steps[WRITE_CONFIGURATION_STEP] += start_receiver;
-    // Wait until the page's Python receiver listens. A person who types the commands is slow enough not to need this.
+    // Wait until the page's Python receiver listens. A person who types the commands is slow enough
+    // not to need this.
     steps[WRITE_CONFIGURATION_STEP] +=
         &format!("until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n");
     steps[READ_EVENT_STEP].clone_from(wait);
@@ -93,7 +96,8 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     assert!(output.contains(r#""payload":"{\"cents\": 4200}""#), "{output}");
 }
 
-/// Returns the shell blocks of the numbered steps. Only the first has addresses and passwords, which are replaced here.
+/// Returns the shell blocks of the numbered steps. Only the first has addresses and passwords,
+/// which are replaced here.
 fn step_commands(server: &PrivatePostgres) -> Vec<String> {
     let page = read_repo_file(PAGE);
     let (numbered_steps, _) = page.split_once("\n## With ").unwrap();
@@ -109,7 +113,8 @@ fn step_commands(server: &PrivatePostgres) -> Vec<String> {
     steps
 }
 
-/// Replaces the configuration from `sinks:` up to `http:` with the YAML block of `variant`, a section of the page.
+/// Replaces the configuration from `sinks:` up to `http:` with the YAML block of `variant`, a
+/// section of the page.
 fn replace_sinks(steps: &mut [String], variant: &str) {
     let step = &mut steps[WRITE_CONFIGURATION_STEP];
     let start = step.find("sinks:").unwrap();

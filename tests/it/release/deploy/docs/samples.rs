@@ -1,5 +1,5 @@
-//! Records the manual's sample output from a real relay when `make pictures` runs, and tests that the manual and the
-//! recording script have the same set of samples.
+//! Records the manual's sample output from a real relay when `make pictures` runs, and tests that
+//! the manual and the recording script have the same set of samples.
 //!
 //! A page marks a code block with the comment `<!-- sample: NAME -->`, and `samples.sh` records the
 //! output of that name. A `console` block gets the commands and their output, and a `text` block
@@ -20,7 +20,8 @@ use crate::support::{KafkaOptions, PrivateKafka, PrivatePostgres, Server};
 
 const SCRIPT: &str = "tests/it/release/deploy/docs/samples.sh";
 
-/// Matches a marked code block, and captures the sample's name, the block's language and its content.
+/// Matches a marked code block, and captures the sample's name, the block's language and its
+/// content.
 static SAMPLE_BLOCK: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?ms)^<!-- sample: ([\w-]+) -->\n```(console|text)\n(.*?)^```$").unwrap()
 });
@@ -36,7 +37,8 @@ fn the_pages_show_exactly_the_samples_that_the_script_records() {
         }
     }
 
-    // The script records each sample with a line that starts with `sample NAME` or `failing_sample NAME`.
+    // The script records each sample with a line that starts with `sample NAME` or `failing_sample
+    // NAME`.
     let script = read_repo_file(SCRIPT);
     let call = Regex::new(r"(?m)^(?:failing_)?sample ([\w-]+) ").unwrap();
     let recorded: BTreeSet<_> = call.captures_iter(&script).map(|it| it[1].to_owned()).collect();
@@ -46,7 +48,8 @@ fn the_pages_show_exactly_the_samples_that_the_script_records() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "rewrites the sample output in the manual"]
 async fn samples_are_recorded_again() {
-    // The servers are not shared with other tests, because the script uses fixed names and stops the broker.
+    // The servers are not shared with other tests, because the script uses fixed names and stops
+    // the broker.
     let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
     let server =
         PrivatePostgres::start(Server::Oldest, &[("max_slot_wal_keep_size", "50GB")]).await;

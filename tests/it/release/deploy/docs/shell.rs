@@ -1,4 +1,5 @@
-//! Runs the shell commands of a documentation page as a user would type them, for the tests of those pages.
+//! Runs the shell commands of a documentation page as a user would type them, for the tests of
+//! those pages.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,9 +7,10 @@ use std::{env, fs};
 
 use crate::support::{Process, Server};
 
-/// Shell code that precedes every script. It stops background jobs, such as the relay, when the script ends, and defines
-/// `kafka-console-consumer.sh` as a function that runs Kafka's consumer. The test environment provides `$JAVA`, and
-/// `$KAFKA_ARGUMENTS`, a Java argument file with Kafka's class path.
+/// Shell code that precedes every script. It stops background jobs, such as the relay, when the
+/// script ends, and defines `kafka-console-consumer.sh` as a function that runs Kafka's consumer.
+/// The test environment provides `$JAVA`, and `$KAFKA_ARGUMENTS`, a Java argument file with Kafka's
+/// class path.
 const PRELUDE: &str = r#"
 trap 'jobs -p | xargs -r kill; wait' EXIT
 kafka-console-consumer.sh() {
@@ -16,7 +18,8 @@ kafka-console-consumer.sh() {
 }
 "#;
 
-/// Returns a command that runs `script` in `directory`, with pgoutbox and psql on the `PATH`, and stops at the first failure.
+/// Returns a command that runs `script` in `directory`, with pgoutbox and psql on the `PATH`, and
+/// stops at the first failure.
 pub(super) fn command(directory: &Path, script: &str) -> Command {
     let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
     let postgres_bin_dir = Server::Oldest.programs();

@@ -1,7 +1,8 @@
 //! Tests that the commands in `docs/testing.md` work as printed.
 //!
-//! The page's first two YAML blocks are a configuration and its test cases. Its first shell blocks need no server, and run
-//! `config validate`, `config test` and `config schema`. The last two deliver an event and reset the database.
+//! The page's first two YAML blocks are a configuration and its test cases. Its first shell blocks
+//! need no server, and run `config validate`, `config test` and `config schema`. The last two
+//! deliver an event and reset the database.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -16,7 +17,8 @@ const PAGE: &str = include_str!("../../../../../docs/testing.md");
 in_fast_suite!(the_commands_of_the_testing_page_work_as_printed);
 on_postgres!(a_database_is_reset_as_printed);
 
-/// Runs `script` in `directory`. Its environment has only `variables`, and a `PATH` that includes pgoutbox and psql.
+/// Runs `script` in `directory`. Its environment has only `variables`, and a `PATH` that includes
+/// pgoutbox and psql.
 fn run_script(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
     let psql = postgres_client("psql");
     let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
@@ -51,8 +53,8 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     // The script has delivered one event, for which the relay has stored a receipt.
     assert_eq!(database.sql().value("SELECT count(*) FROM pgoutbox.receipts").await.unwrap(), "1");
 
-    // If a placeholder is mistyped as literal text, `config validate` and `config test` both fail. The page's first text block shows
-    // what `config test` then prints.
+    // If a placeholder is mistyped as literal text, `config validate` and `config test` both fail.
+    // The page's first text block shows what `config test` then prints.
     fs::write(directory.join("orders.yaml"), files[0].replace("${aggregate_id}", "aggregate_id"))
         .unwrap();
     let validated = run_script(directory, &scripts[0], &[]);
@@ -69,8 +71,9 @@ async fn a_database_is_reset_as_printed(server: Server) {
     fs::write(directory.path().join("orders.yaml"), config).unwrap();
 
     let [.., deliver, reset] = &*code_blocks(PAGE, "sh") else { panic!("too few commands") };
-    // The aggregate type `no topic` gives an illegal topic name, so the event is parked and the script `park` fails. The reset must
-    // remove that event, so that the unchanged script then succeeds.
+    // The aggregate type `no topic` gives an illegal topic name, so the event is parked and the
+    // script `park` fails. The reset must remove that event, so that the unchanged script then
+    // succeeds.
     let park = deliver.replace("'order'", "'no topic'");
     for (script, exit_code) in [(&park, 1), (reset, 0), (deliver, 0)] {
         let output = run_script(directory.path(), script, &script_environment(&database));

@@ -1,16 +1,20 @@
 //! Tests backfills that a released binary begins and the current one finishes, and the reverse.
 //!
-//! The event types say when a row is delivered. To interrupt a backfill at a known point, a relay gets a route only for
-//! `early` events, and so halts at the first `late` one. `live` events are written after the backfill has begun.
+//! The event types say when a row is delivered. To interrupt a backfill at a known point, a relay
+//! gets a route only for `early` events, and so halts at the first `late` one. `live` events are
+//! written after the backfill has begun.
 //!
-//! `scenario.expected` holds the events that must arrive, by number. In SQL, `$name` stands for the relay's role.
+//! `scenario.expected` holds the events that must arrive, by number. In SQL, `$name` stands for the
+//! relay's role.
 //!
-//! A `Scenario` runs an earlier release with `released_settings`, and this build with `current_settings`. `insert_events`
-//! takes a table, an event type and a range of event numbers. `stop` sends a signal, and adds the events that the relay
-//! printed to `scenario.delivered`. `finish_allowing_duplicates` waits for all expected events, and checks their order and
+//! A `Scenario` runs an earlier release with `released_settings`, and this build with
+//! `current_settings`. `insert_events` takes a table, an event type and a range of event numbers.
+//! `stop` sends a signal, and adds the events that the relay printed to `scenario.delivered`.
+//! `finish_allowing_duplicates` waits for all expected events, and checks their order and
 //! that there are at most the given number of duplicates.
 //!
-//! In the tests with a filter, an event's number equals its `seq` column, so `seq % 5 <> 0` excludes every fifth event.
+//! In the tests with a filter, an event's number equals its `seq` column, so `seq % 5 <> 0`
+//! excludes every fifth event.
 
 use serde_json::json;
 
@@ -18,8 +22,9 @@ use crate::release::upgrade::deployment::run_successfully;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
-// Each scenario runs against every release whose stored state has at least the format version `min_state_format`. A pair such as
-// `wal = Wal` gives the name of a generated test, and the source mode in which it runs.
+// Each scenario runs against every release whose stored state has at least the format version
+// `min_state_format`. A pair such as `wal = Wal` gives the name of a generated test, and the source
+// mode in which it runs.
 scenarios! {
     a_backfill_of_existing_rows_resumes: min_state_format = 1, wal = Wal, polling = Polling;
     a_filtered_backfill_resumes: min_state_format = 1, wal = Wal, polling = Polling;
@@ -29,11 +34,12 @@ scenarios! {
     a_pinned_table_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
 }
 
-/// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its first page.
+/// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its
+/// first page.
 const EVENTS_PAST_FIRST_PAGE: usize = 5001;
 
-/// A resumed backfill repeats the early events after its first page. The backlog has 6,500 early events, and a page has
-/// 5,000.
+/// A resumed backfill repeats the early events after its first page. The backlog has 6,500 early
+/// events, and a page has 5,000.
 const MAX_DUPLICATES_ON_RESUME: usize = 1500;
 
 async fn a_backfill_of_existing_rows_resumes(mut scenario: Scenario) {
@@ -52,8 +58,8 @@ async fn a_filtered_backfill_resumes(mut scenario: Scenario) {
     upgrade_halfway(scenario).await;
 }
 
-/// `--existing-where` must not exclude rows that are written after `init`. The release stops within its first page, so
-/// it has not yet stored any progress of the backfill.
+/// `--existing-where` must not exclude rows that are written after `init`. The release stops within
+/// its first page, so it has not yet stored any progress of the backfill.
 async fn the_backfill_filter_does_not_apply_to_later_rows(mut scenario: Scenario) {
     scenario.insert_events("outbox", "early", 1..=10).await;
     scenario.insert_events("outbox", "late", 11..=20).await;
@@ -89,8 +95,9 @@ async fn a_backfill_survives_a_rollback(mut scenario: Scenario) {
         .await;
     scenario.insert_events("outbox", "live", 9001..=9010).await;
 
-    // A release whose state format is older than version 2 restarts the backfill, so wait until it has passed the first page again.
-    // The others continue from the stored cursor, so only their halt is awaited.
+    // A release whose state format is older than version 2 restarts the backfill, so wait until it
+    // has passed the first page again. The others continue from the stored cursor, so only
+    // their halt is awaited.
     let sent_again = if scenario.release.state_format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
     scenario.stop(run_until_halted(scenario.released_settings(), sent_again).await, "TERM").await;
     // At worst, the rollback and the second upgrade each repeat all 6,500 early events.
@@ -101,7 +108,8 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
     scenario.init(&scenario.released_settings(), &[]);
     scenario.stop(Relay::streaming(&scenario.current_settings()).await, "TERM").await;
 
-    // The current binary adds a table with existing rows, which pins that table until it is backfilled.
+    // The current binary adds a table with existing rows, which pins that table until it is
+    // backfilled.
     scenario.insert_events("outbox2", "early", 1..=10).await;
     scenario.set_tables(json!(["app.outbox", "app.outbox2"]));
     scenario.init(&scenario.current_settings(), &["--existing", "send"]);
@@ -116,7 +124,8 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
     scenario.run_sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
     let clean = Relay::command(&scenario.released_settings(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
-    // All 10 rows must still exist, unless the release has delivered them. It can do so if it knows the current state format.
+    // All 10 rows must still exist, unless the release has delivered them. It can do so if it knows
+    // the current state format.
     let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
     assert!(
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),
@@ -131,12 +140,14 @@ async fn write_backlog(scenario: &mut Scenario) {
     scenario.insert_events("outbox", "late", 6501..=9000).await;
 }
 
-/// Halts the release in the middle of the backlog, and checks that the current binary resumes from the stored cursor.
+/// Halts the release in the middle of the backlog, and checks that the current binary resumes from
+/// the stored cursor.
 async fn upgrade_halfway(mut scenario: Scenario) {
     scenario
         .stop(run_until_halted(scenario.released_settings(), EVENTS_PAST_FIRST_PAGE).await, "TERM")
         .await;
-    // The backfill must be unfinished, but so far along that restarting it would exceed the limit on duplicates.
+    // The backfill must be unfinished, but so far along that restarting it would exceed the limit
+    // on duplicates.
     let delivered = scenario.delivered.len();
     assert!(delivered > MAX_DUPLICATES_ON_RESUME && delivered < scenario.expected.len());
 
@@ -149,7 +160,8 @@ async fn upgrade_halfway(mut scenario: Scenario) {
         .await;
 }
 
-/// Starts a relay, and returns it once it has halted at the first late event and printed at least `count` early ones.
+/// Starts a relay, and returns it once it has halted at the first late event and printed at least
+/// `count` early ones.
 async fn run_until_halted(settings: Settings, count: usize) -> Relay {
     let routes = json!([{"match": {"event_type": "early"}, "sink": "out"}]);
     // With `halting`, an event without a route halts the relay instead of being parked.

@@ -1,19 +1,23 @@
-//! Tests that parked events survive a renamed key column together with an upgrade, a rollback and a second upgrade.
+//! Tests that parked events survive a renamed key column together with an upgrade, a rollback and a
+//! second upgrade.
 //!
-//! `released_settings` runs an earlier release, and `current_settings` this build. `scenario.expected` maps the number of each
-//! event that must arrive to its key. `scenario.insert_events` takes a table, an event type and the numbers, and adds to that map.
+//! `released_settings` runs an earlier release, and `current_settings` this build.
+//! `scenario.expected` maps the number of each event that must arrive to its key.
+//! `scenario.insert_events` takes a table, an event type and the numbers, and adds to that map.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
-// The test runs in both source modes, for every release whose stored state has format version 2 or later.
+// The test runs in both source modes, for every release whose stored state has format version 2 or
+// later.
 scenarios! {
     parked_events_keep_their_renamed_key_through_a_rollback: min_state_format = 2, wal = Wal, polling = Polling;
 }
 
-/// Only the release runs `init`, and the relay's role owns nothing, so the upgrade cannot depend on DDL.
+/// Only the release runs `init`, and the relay's role owns nothing, so the upgrade cannot depend on
+/// DDL.
 async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: Scenario) {
     scenario.run_sql("ALTER TABLE app.outbox RENAME aggregate_id TO order_id").await;
     scenario.set_tables(json!([{"table": "app.outbox", "columns": {"aggregate_id": "order_id"}}]));
@@ -33,8 +37,9 @@ async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: S
     scenario.insert_events("outbox", "live", 4..=6).await;
     stop_once_all_are_parked(&mut scenario, relay).await;
 
-    // A release before 0.7.0 discards the column history, and needs a configuration that matches the table. It may not recognize
-    // the old rows' keys, so no release gets a route for any event.
+    // A release before 0.7.0 discards the column history, and needs a configuration that matches
+    // the table. It may not recognize the old rows' keys, so no release gets a route for any
+    // event.
     scenario.set_tables(json!([{"table": "app.outbox"}]));
     let unused_route = json!([{"match": {"event_type": "unused"}, "sink": "out"}]);
     let relay = Relay::streaming(&scenario.released_settings().with("routes", unused_route)).await;

@@ -1,5 +1,5 @@
-//! Tests upgrades and rollbacks during a pause. Version 0.6.0, the last release without `pgoutbox pause`, ignores the pause, and
-//! later releases obey it.
+//! Tests upgrades and rollbacks during a pause. Version 0.6.0, the last release without `pgoutbox
+//! pause`, ignores the pause, and later releases obey it.
 
 use serde_json::json;
 
@@ -63,7 +63,8 @@ async fn alternate_binaries_during_pause(mut scenario: Scenario) {
     let released = with_second_sink(scenario.released_settings());
     scenario.init(&released, &[]);
 
-    // The binaries take turns, and run `n` parks event `n`. Each pauses once, so that the other has to read its pause.
+    // The binaries take turns, and run `n` parks event `n`. Each pauses once, so that the other has
+    // to read its pause.
     for (n, settings) in (1..).zip([&released, &current, &released]) {
         let relay = Relay::streaming(settings).await;
         if n == 1 {
@@ -84,7 +85,8 @@ async fn alternate_binaries_during_pause(mut scenario: Scenario) {
     scenario.finish_allowing_duplicates(relay, /* max_duplicates */ 0).await;
 }
 
-/// Adds a sink that stays available, so that the events of the paused sink `out` are parked at once.
+/// Adds a sink that stays available, so that the events of the paused sink `out` are parked at
+/// once.
 fn with_second_sink(settings: Settings) -> Settings {
     let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "other"}, {"sink": "out"}]);
     settings

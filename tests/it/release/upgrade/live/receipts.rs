@@ -1,14 +1,17 @@
-//! Tests that receipts stay valid, and receipt horizons stay unchanged, across an upgrade, a rollback and a second
-//! upgrade.
+//! Tests that receipts stay valid, and receipt horizons stay unchanged, across an upgrade, a
+//! rollback and a second upgrade.
 //!
-//! A `Scenario` runs an earlier release with `released_settings`, and this build with `current_settings`. It tracks the
-//! inserted events in `expected`, and those that its stopped relays have printed in `delivered`.
+//! A `Scenario` runs an earlier release with `released_settings`, and this build with
+//! `current_settings`. It tracks the inserted events in `expected`, and those that its stopped
+//! relays have printed in `delivered`.
 //!
-//! `insert_events` takes a table, an event type and a range of event IDs. `stop` takes the name of the signal to send. In the
-//! audit's report, `unaccounted` lists the processed rows that lack a receipt.
+//! `insert_events` takes a table, an event type and a range of event IDs. `stop` takes the name of
+//! the signal to send. In the audit's report, `unaccounted` lists the processed rows that lack a
+//! receipt.
 //!
-//! `scenario.init` runs `pgoutbox init`, and `json_output` runs the named command and parses its JSON report. The last argument of both
-//! holds further command-line arguments. `traced_state` returns the state that `pgoutbox trace` reports for an event.
+//! `scenario.init` runs `pgoutbox init`, and `json_output` runs the named command and parses its
+//! JSON report. The last argument of both holds further command-line arguments. `traced_state`
+//! returns the state that `pgoutbox trace` reports for an event.
 
 use serde_json::{Value, json};
 
@@ -21,9 +24,10 @@ scenarios! {
     receipts_stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
 }
 
-/// Selects a JSON array of the receipt horizon of each table, followed by the relay's own. Version 2 of the state format has
-/// an extra row, whose slot name ends with `/state`. That row reuses two columns for JSON that is unrelated to their names:
-/// `polled` has the format version, and `resend` has the horizons.
+/// Selects a JSON array of the receipt horizon of each table, followed by the relay's own. Version
+/// 2 of the state format has an extra row, whose slot name ends with `/state`. That row reuses two
+/// columns for JSON that is unrelated to their names: `polled` has the format version, and `resend`
+/// has the horizons.
 const RECEIPT_HORIZONS_QUERY: &str = "\
 SELECT jsonb_path_query_array(resend, '$.tables.*.horizon.horizon') || (resend #> '{receipts,horizon}')
 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb -> 'version' = '2'";
@@ -33,8 +37,8 @@ async fn receipts_stay_valid_and_required(mut scenario: Scenario) {
         return;
     }
 
-    // A receipt depends on its row's creation time. `app.outbox` has that time in the default column, `created_at`, and
-    // `app.outbox2` in the column that its `retention` setting names.
+    // A receipt depends on its row's creation time. `app.outbox` has that time in the default
+    // column, `created_at`, and `app.outbox2` in the column that its `retention` setting names.
     scenario.run_sql(
         "ALTER TABLE app.outbox ALTER created_at SET DEFAULT now();
          ALTER TABLE app.outbox2 DROP created_at, ADD inserted_at timestamptz NOT NULL DEFAULT now()",

@@ -1,18 +1,20 @@
-//! Tests that pending scheduled events survive upgrades and rollbacks, including a rollback to a release that does not
-//! support scheduling.
+//! Tests that pending scheduled events survive upgrades and rollbacks, including a rollback to a
+//! release that does not support scheduling.
 //!
-//! `released_settings` runs an earlier release, and `current_settings` this build. `scenario.expected` maps the number of each
-//! event that must arrive to its key, and `scenario.delivered` lists the numbers that the stopped relays have printed.
+//! `released_settings` runs an earlier release, and `current_settings` this build.
+//! `scenario.expected` maps the number of each event that must arrive to its key, and
+//! `scenario.delivered` lists the numbers that the stopped relays have printed.
 //!
-//! `scenario.insert_events` writes ordinary outbox rows with the given numbers, and adds them to `expected`. `scenario.stop`
-//! takes the name of the signal to send.
+//! `scenario.insert_events` writes ordinary outbox rows with the given numbers, and adds them to
+//! `expected`. `scenario.stop` takes the name of the signal to send.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::Relay;
 
-// Each test runs in both source modes, for every release whose stored state has format version 2 or later.
+// Each test runs in both source modes, for every release whose stored state has format version 2 or
+// later.
 scenarios! {
     pending_events_wait_for_the_next_upgrade: min_state_format = 2, wal = Wal, polling = Polling;
     a_schedule_table_created_by_a_release_keeps_working: min_state_format = 2, wal = Wal, polling = Polling;
@@ -21,8 +23,9 @@ scenarios! {
 const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_app_outbox";
 
 async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
-    // Give the release every chance to mistake the schedule table for an outbox, and so to send its rows early. The
-    // publication includes that table, and the pattern `*.outbox*` searches every schema, including `pgoutbox`.
+    // Give the release every chance to mistake the schedule table for an outbox, and so to send its
+    // rows early. The publication includes that table, and the pattern `*.outbox*` searches
+    // every schema, including `pgoutbox`.
     scenario
         .run_sql(&format!("CREATE PUBLICATION {} FOR ALL TABLES", scenario.database.name()))
         .await;
@@ -31,7 +34,8 @@ async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
     scenario.init(&scheduling, &[]);
     scenario.stop(Relay::streaming(&scheduling).await, "TERM").await;
 
-    // Roll back with scheduling off. Event 2 is due now and event 3 tomorrow, but only the ordinary event 1 arrives.
+    // Roll back with scheduling off. Event 2 is due now and event 3 tomorrow, but only the ordinary
+    // event 1 arrives.
     let mut relay = Relay::streaming(&scenario.released_settings()).await;
     scenario
         .run_sql(&format!(
@@ -76,7 +80,8 @@ async fn a_schedule_table_created_by_a_release_keeps_working(mut scenario: Scena
         ))
         .await;
 
-    // The binaries alternate. Run `n` makes event `n` due and delivers it, so event 5 stays pending.
+    // The binaries alternate. Run `n` makes event `n` due and delivers it, so event 5 stays
+    // pending.
     for (n, settings) in (1..).zip([
         scenario.released_settings(),
         scenario.current_settings(),

@@ -1,20 +1,24 @@
-//! Tests that the current binary takes over from an earlier release that is stopped, killed or still running, without
-//! losing or reordering events. Each scenario's name says under which circumstances.
+//! Tests that the current binary takes over from an earlier release that is stopped, killed or
+//! still running, without losing or reordering events. Each scenario's name says under which
+//! circumstances.
 //!
-//! A `Scenario` has the tables `app.outbox` and `app.outbox2`, with the serial column `seq` and the column `xid`, which holds the writer's
-//! transaction ID. In its SQL, `$name` is the name of the relay's role, slot and publication.
+//! A `Scenario` has the tables `app.outbox` and `app.outbox2`, with the serial column `seq` and the
+//! column `xid`, which holds the writer's transaction ID. In its SQL, `$name` is the name of the
+//! relay's role, slot and publication.
 //!
-//! `released_settings` runs the earlier release, and `current_settings` this build. `insert_events` takes a table, an event
-//! type and a range of event numbers. `stop` takes the name of a signal. `finish_allowing_duplicates` waits for all inserted
-//! events, and checks their order and that there are at most the given number of duplicates.
+//! `released_settings` runs the earlier release, and `current_settings` this build. `insert_events`
+//! takes a table, an event type and a range of event numbers. `stop` takes the name of a signal.
+//! `finish_allowing_duplicates` waits for all inserted events, and checks their order and that
+//! there are at most the given number of duplicates.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, postgres_client, run_to_end};
 
-// Each function runs in the listed source modes, against every release whose stored state has at least that format version.
-// An entry such as `wal = Wal` gives the name of the generated test, and its mode.
+// Each function runs in the listed source modes, against every release whose stored state has at
+// least that format version. An entry such as `wal = Wal` gives the name of the generated test, and
+// its mode.
 scenarios! {
     after_a_kill: min_state_format = 0, wal = Wal, polling = Polling;
     in_a_rolling_update: min_state_format = 0, wal = Wal, polling = Polling;
@@ -49,8 +53,9 @@ async fn in_a_rolling_update_that_adds_a_table(mut scenario: Scenario) {
     upgrade_through_standby(scenario, old).await;
 }
 
-/// The release cannot read the second table, and the current binary must not skip that table's rows. The release notes such a
-/// table under the key `held` of its progress, which is JSON in the column `polled`.
+/// The release cannot read the second table, and the current binary must not skip that table's
+/// rows. The release notes such a table under the key `held` of its progress, which is JSON in the
+/// column `polled`.
 async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.set_tables(json!(["app.outbox*"]));
     let mut old = init_and_start_release(&mut scenario).await;
@@ -61,7 +66,8 @@ async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.stop(old, "TERM").await;
     scenario.wait_until_true("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
     scenario.run_sql("GRANT SELECT ON app.outbox2 TO $name").await;
-    // The 10 events that the release delivered while the second table was unreadable may be sent again.
+    // The 10 events that the release delivered while the second table was unreadable may be sent
+    // again.
     scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 10).await;
 }
 
@@ -80,12 +86,13 @@ async fn without_seq_and_xid(mut scenario: Scenario) {
 
 async fn with_a_schema_publication(scenario: Scenario) {
     scenario.run_sql("DROP TABLE app.outbox2; CREATE PUBLICATION $name FOR TABLES IN SCHEMA app WITH (publish = 'insert')").await;
-    // The remaining steps are the same as in that scenario, but `init` finds the publication already there.
+    // The remaining steps are the same as in that scenario, but `init` finds the publication
+    // already there.
     without_seq_and_xid(scenario).await;
 }
 
-/// The database is set up with the SQL script that the release's `init --print` outputs. This scenario is not run for the
-/// first release, whose script sometimes fails on a busy server.
+/// The database is set up with the SQL script that the release's `init --print` outputs. This
+/// scenario is not run for the first release, whose script sometimes fails on a busy server.
 async fn after_the_released_init_script(mut scenario: Scenario) {
     run_psql_script(
         &scenario,
@@ -111,7 +118,8 @@ fn run_psql_script(scenario: &Scenario, script: &[u8]) {
     run_to_end(postgres_client("psql").args(arguments).arg(file.path()));
 }
 
-/// Runs the release's `init`, starts the release, and returns the running relay once it has delivered the events 1 to 10.
+/// Runs the release's `init`, starts the release, and returns the running relay once it has
+/// delivered the events 1 to 10.
 async fn init_and_start_release(scenario: &mut Scenario) -> Relay {
     scenario.init(&scenario.released_settings(), &[]);
     start_release(scenario).await
@@ -125,7 +133,8 @@ async fn start_release(scenario: &mut Scenario) -> Relay {
     relay
 }
 
-/// Stops `old`, migrates the schema, and checks that the current binary continues without duplicates.
+/// Stops `old`, migrates the schema, and checks that the current binary continues without
+/// duplicates.
 async fn stop_and_upgrade(scenario: &mut Scenario, old: Relay) {
     scenario.stop(old, "TERM").await;
     scenario.insert_events("outbox", "live", 11..=20).await;

@@ -1,7 +1,8 @@
-//! Tests that a trial which version 0.6.0 started with `run --url` misses no event across upgrades and rollbacks.
+//! Tests that a trial which version 0.6.0 started with `run --url` misses no event across upgrades
+//! and rollbacks.
 //!
-//! The binaries run in turn. Each odd-numbered event is inserted while a relay runs, and each even-numbered one while
-//! none does, so four runs deliver the events 1 to 7.
+//! The binaries run in turn. Each odd-numbered event is inserted while a relay runs, and each
+//! even-numbered one while none does, so four runs deliver the events 1 to 7.
 
 use crate::release::upgrade::release::Release;
 use crate::support::{Database, Reader, Relay, Server, Topics, deduplicated_texts, kafka_brokers};
@@ -9,8 +10,9 @@ use crate::support::{Database, Reader, Relay, Server, Topics, deduplicated_texts
 /// The release is identified by its commit hash.
 const VERSION_0_6_0: Release = Release("3f6b1437");
 
-/// Each case has the options of `run`, in which `NAME` stands for the database name, and the columns to add to the
-/// outbox. The first streams the WAL, the second polls by `xid`, and the third polls by a status column.
+/// Each case has the options of `run`, in which `NAME` stands for the database name, and the
+/// columns to add to the outbox. The first streams the WAL, the second polls by `xid`, and the
+/// third polls by a status column.
 const CASES: [(&str, &str); 3] = [
     ("--slot NAME", "seq bigserial"),
     ("--poll", "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()"),
@@ -60,7 +62,8 @@ async fn kafka_pipelines_continue_without_a_gap() {
     }
 }
 
-/// Returns the binary for each of the four runs: the release, an upgrade, a rollback and a second upgrade.
+/// Returns the binary for each of the four runs: the release, an upgrade, a rollback and a second
+/// upgrade.
 fn programs() -> [String; 4] {
     let released = VERSION_0_6_0.binary().display().to_string();
     [released.clone(), "pgoutbox".to_owned(), released, "pgoutbox".to_owned()]
@@ -84,7 +87,8 @@ impl Pipeline {
         Self { options: options.replace("NAME", database.name()), database }
     }
 
-    /// Starts `program`, and waits until it reads the outbox. With empty `sink_options`, it prints the events.
+    /// Starts `program`, and waits until it reads the outbox. With empty `sink_options`, it prints
+    /// the events.
     async fn start(&self, program: &str, sink_options: &str) -> Relay {
         let url = self.database.admin_url();
         let mut process = Relay::start_in_shell(&format!(
@@ -92,13 +96,14 @@ impl Pipeline {
             self.options
         ));
         let line = process.wait_for_log(&["reading  public.outbox"]).await;
-        // The trial must not use a temporary slot, which would miss the events that are inserted between runs.
+        // The trial must not use a temporary slot, which would miss the events that are inserted
+        // between runs.
         assert!(line.contains("by polling") || line.contains("persistent slot"), "{line}");
         process
     }
 
-    /// Inserts an event with the payload `{"n": n}`. The database name is its aggregate type, which gives each test its own Kafka
-    /// topic.
+    /// Inserts an event with the payload `{"n": n}`. The database name is its aggregate type, which
+    /// gives each test its own Kafka topic.
     async fn insert(&self, n: u32) {
         let aggregate_id = "a";
         self.database.insert(self.database.name(), aggregate_id, n).await;

@@ -1,7 +1,8 @@
 //! Provides a Kafka sink behind a [`KafkaProxy`], with numbered events for chosen partitions.
 //!
-//! The client sends an event as soon as it can, so timing decides which batches share a request. [`Fixture::fill_connection`]
-//! takes the timing out: the events that follow it must wait for a response, and then all leave together.
+//! The client sends an event as soon as it can, so timing decides which batches share a request.
+//! [`Fixture::fill_connection`] takes the timing out: the events that follow it must wait for a
+//! response, and then all leave together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -37,7 +38,8 @@ pub(super) struct Partition {
 }
 
 impl Fixture {
-    /// Starts a sink for partitions of the shared broker, after `configure` has adapted the sink and the proxy.
+    /// Starts a sink for partitions of the shared broker, after `configure` has adapted the sink
+    /// and the proxy.
     pub(super) async fn start(
         partitions: &[Partition],
         configure: impl FnOnce(&mut KafkaConfig, &mut KafkaFaults),
@@ -46,7 +48,8 @@ impl Fixture {
         let proxy = KafkaProxy::start(&config.brokers[0]).await;
         config.brokers = vec![proxy.address()];
         config.max_producers = 1;
-        // A partition may have several batches in flight only once the sink knows that the expiry is long.
+        // A partition may have several batches in flight only once the sink knows that the expiry
+        // is long.
         config.producer_expiry = Some(Duration::from_secs(24 * 60 * 60));
         configure(&mut config, &mut proxy.faults());
 
@@ -67,8 +70,9 @@ impl Fixture {
         this
     }
 
-    /// Holds the responses back, and sends events to the first partition until the client may send no further request. The proxy's
-    /// counts then start again. The caller must release the responses.
+    /// Holds the responses back, and sends events to the first partition until the client may send
+    /// no further request. The proxy's counts then start again. The caller must release the
+    /// responses.
     pub(super) async fn fill_connection(&mut self) {
         let first_partition = self.partitions[0].clone();
         let is_full =
@@ -112,7 +116,8 @@ impl Fixture {
         self.driver.push(events);
     }
 
-    /// Stops the sink, and asserts that the topics have exactly the events that must be delivered, in order. Duplicates are ignored.
+    /// Stops the sink, and asserts that the topics have exactly the events that must be delivered,
+    /// in order. Duplicates are ignored.
     pub(super) async fn stop_and_assert_delivered(self, case: &str) {
         self.driver.stop().await;
         let topics = topics_of(&self.partitions).into_iter();
@@ -137,7 +142,8 @@ impl Partition {
         format!("{}/{}", self.topic, self.index)
     }
 
-    /// Builds an event whose value begins with `number`. It has the current time, because no batch may follow that of an old event.
+    /// Builds an event whose value begins with `number`. It has the current time, because no batch
+    /// may follow that of an old event.
     pub(super) fn event(&self, number: u64, value_bytes: usize) -> RoutedEvent {
         let mut value = format!("{number}|").into_bytes();
         value.resize(value_bytes, b'.');

@@ -1,7 +1,8 @@
-//! Runs the whole relay under valgrind, while its merged requests are partly rejected or get damaged responses.
+//! Runs the whole relay under valgrind, while its merged requests are partly rejected or get
+//! damaged responses.
 //!
-//! The events of the aggregate type `order` go to a topic with several partitions. Those of the type `compacted` go to a compacted
-//! topic, with the column `record_key` as their key.
+//! The events of the aggregate type `order` go to a topic with several partitions. Those of the
+//! type `compacted` go to a compacted topic, with the column `record_key` as their key.
 
 use serde_json::json;
 
@@ -17,7 +18,8 @@ const ORDERS_PER_ROUND: u32 = 20;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejection_with_a_long_error_text_causes_no_memory_error() {
     let mut fixture = Fixture::start().await;
-    // A partition has only one event in flight until its first acknowledgement, and the long text needs a batch of many.
+    // A partition has only one event in flight until its first acknowledgement, and the long text
+    // needs a batch of many.
     fixture.insert_compacted(/* key */ "'k'", 10_000, 10_000).await;
     fixture.outbox.wait_settled_with_parked([]).await;
 
@@ -48,7 +50,8 @@ async fn damaged_responses_cause_no_memory_error_and_confirm_no_missing_event() 
             fixture.insert_orders_behind_a_full_connection().await;
             fixture.outbox.wait_settled_with_parked([]).await;
         }
-        // The damage may have replaced the producer, whose partitions then need an acknowledgement before they can fill a connection.
+        // The damage may have replaced the producer, whose partitions then need an acknowledgement
+        // before they can fill a connection.
         fixture.deliver_an_order_for_each_key().await;
     }
 
@@ -101,7 +104,8 @@ impl Fixture {
         self.orders += count;
     }
 
-    /// Inserts the events `first..=last` for the compacted topic. They share an ordering key, and `key` is the SQL for their message key.
+    /// Inserts the events `first..=last` for the compacted topic. They share an ordering key, and
+    /// `key` is the SQL for their message key.
     async fn insert_compacted(&self, key: &str, first: u32, last: u32) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, record_key)
@@ -110,7 +114,8 @@ impl Fixture {
         self.outbox.database.sql().run(&insert).await;
     }
 
-    /// Holds the responses back, and inserts orders until the client may send no further request. The caller must release the responses.
+    /// Holds the responses back, and inserts orders until the client may send no further request.
+    /// The caller must release the responses.
     async fn fill_connection(&mut self) {
         self.proxy.reset_counts();
         self.proxy.hold_responses();
@@ -121,7 +126,8 @@ impl Fixture {
         .await;
     }
 
-    /// Inserts orders for all partitions, which wait in the client and so are likely to share a request.
+    /// Inserts orders for all partitions, which wait in the client and so are likely to share a
+    /// request.
     async fn insert_orders_behind_a_full_connection(&mut self) {
         self.fill_connection().await;
         self.insert_orders(ORDERS_PER_ROUND).await;

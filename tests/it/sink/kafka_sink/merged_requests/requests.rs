@@ -40,7 +40,8 @@ async fn count_requests_for_sixty_partitions(merge_requests: bool) -> usize {
     requests
 }
 
-/// librdkafka's own code sends no further batch while five of a partition's events are unanswered, and spins until they are.
+/// librdkafka's own code sends no further batch while five of a partition's events are unanswered,
+/// and spins until they are.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_partition_has_several_batches_in_flight() {
     const BATCHES: usize = 3;
@@ -92,7 +93,8 @@ async fn a_backlog_is_split_into_requests_within_the_size_limit() {
     fixture.stop_and_assert_delivered("a backlog").await;
 }
 
-/// The proxy cannot read TLS, so the broker enforces the limit. It closes the connection on a larger request, and logs that.
+/// The proxy cannot read TLS, so the broker enforces the limit. It closes the connection on a
+/// larger request, and logs that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_of_large_events_stays_within_the_size_limit_over_tls_and_scram() {
     // Some sums of neighboring sizes are just below the limit, and others just above it.

@@ -1,4 +1,5 @@
-//! Tests that each batch of a merged request gets its own result, even if other batches fail or the response is damaged.
+//! Tests that each batch of a merged request gets its own result, even if other batches fail or the
+//! response is damaged.
 
 use pgoutbox::internals::routing::RoutedEvent;
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -18,7 +19,8 @@ async fn an_oversized_batch_fails_only_its_partition() {
     assert_only_one_partition_fails(topic_setting, events, "MSG_SIZE_TOO_LARGE").await;
 }
 
-/// The broker explains each of the records, so this partition's entry in the response takes several kilobytes.
+/// The broker explains each of the records, so this partition's entry in the response takes several
+/// kilobytes.
 #[tokio::test(flavor = "multi_thread")]
 async fn null_keys_on_a_compacted_topic_fail_only_their_partition() {
     let events = |partition: &Partition| {
@@ -28,8 +30,9 @@ async fn null_keys_on_a_compacted_topic_fail_only_their_partition() {
     assert_only_one_partition_fails(topic_setting, events, "INVALID_RECORD").await;
 }
 
-/// Sends `rejected_events` to a topic with `topic_setting`, in one request with the events of another topic. The sink must report
-/// the first of them with `error_code`, write none of them, and deliver the other topic's events exactly once.
+/// Sends `rejected_events` to a topic with `topic_setting`, in one request with the events of
+/// another topic. The sink must report the first of them with `error_code`, write none of them, and
+/// deliver the other topic's events exactly once.
 async fn assert_only_one_partition_fails(
     topic_setting: (&str, &str),
     rejected_events: impl FnOnce(&Partition) -> Vec<RoutedEvent>,
@@ -54,7 +57,8 @@ async fn assert_only_one_partition_fails(
     assert_eq!(fixture.proxy.produced().partly_failed_requests, 1);
     let (number, failure) = &fixture.driver.poison[0];
     assert_eq!((*number, failure.error_code()), (first_rejected, Some(error_code)), "{failure}");
-    // The rejecting topic has only the event with which the fixture has started. All other acknowledged events are in the healthy one.
+    // The rejecting topic has only the event with which the fixture has started. All other
+    // acknowledged events are in the healthy one.
     assert_eq!(broker.read(&rejecting.topic).len(), 1);
     assert_eq!(broker.read(&healthy[0].topic).len(), fixture.driver.acked.len() - 1);
     fixture.stop_and_assert_delivered(error_code).await;
@@ -110,11 +114,12 @@ async fn deliver_through_damage(version: i16) {
 
         assert!(fixture.proxy.faults().next_damage.is_none(), "{case}: nothing was merged");
         assert!(fixture.driver.poison.is_empty(), "{case}: {:?}", fixture.driver.poison);
-        // The broker has written all batches but one, so the sink must not claim that it certainly lacks them.
+        // The broker has written all batches but one, so the sink must not claim that it certainly
+        // lacks them.
         assert!(fixture.driver.withdrawn.len() <= 1, "{case}: {:?}", fixture.driver.withdrawn);
 
-        // Each partition gets a further event, which must not overtake the earlier one. A new producer also needs this
-        // acknowledgement before it sends several batches at once.
+        // Each partition gets a further event, which must not overtake the earlier one. A new
+        // producer also needs this acknowledgement before it sends several batches at once.
         fixture.push_to_each(&partitions, SMALL_EVENT_BYTES);
         fixture.driver.run_until_settled().await;
     }

@@ -29,8 +29,8 @@ impl KeyBatch {
             keys.retain(|key| rows.last().is_some_and(|row| key.key <= row.key));
         }
 
-        // If the whole table is recorded as incomplete, an earlier attempt may have partly sent any of its keys. A job *repairs* such
-        // a table by resending all of its rows.
+        // If the whole table is recorded as incomplete, an earlier attempt may have partly sent any
+        // of its keys. A job *repairs* such a table by resending all of its rows.
         let repairs_table =
             incomplete_list.entries().iter().any(|entry| range.repairs_table(entry));
         let mut batch = Self { key_count: keys.len(), ..Self::default() };
@@ -45,8 +45,9 @@ impl KeyBatch {
                 is_selection_only: range.job().only,
             };
 
-            // A key with parked events is left out, so that the resend does not overtake them. The exception is a key that may be
-            // *rewound*: a destination has already received its old events again, so the newer ones must follow.
+            // A key with parked events is left out, so that the resend does not overtake them. The
+            // exception is a key that may be *rewound*: a destination has already
+            // received its old events again, so the newer ones must follow.
             let may_be_rewound = range.has_begun(number) || repairs_table;
             let is_left_out =
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
@@ -80,9 +81,10 @@ impl KeyBatch {
 
 /// Returns how many rows to use of a listing that was cut off after `last`.
 ///
-/// The last key may have rows beyond the listing, so it is left entirely to the next batch. If it is the only key, this batch must start
-/// it, and the next batch finishes it. A batch finds only keys that have rows after the cursor, so the rows at the last place are kept
-/// back for the next one. If all rows share one place, that would leave nothing to send, so all are used.
+/// The last key may have rows beyond the listing, so it is left entirely to the next batch. If it
+/// is the only key, this batch must start it, and the next batch finishes it. A batch finds only
+/// keys that have rows after the cursor, so the rows at the last place are kept back for the next
+/// one. If all rows share one place, that would leave nothing to send, so all are used.
 fn usable_row_count(rows: &[ResendRow], last: &ResendRow) -> usize {
     let before_last_key = rows.partition_point(|row| row.key < last.key);
     if before_last_key > 0 {

@@ -16,14 +16,16 @@ const ACKNOWLEDGED: ResendResult = ResendResult::Acknowledged { concurrency: Non
 /// Returns a replay of three rows, of which the first two are in flight.
 fn replay() -> KeyReplay {
     let rows = vec![row(1), row(2), row(3)];
-    // The two defaults say that these are all the rows of the key, and that no destination has received any of them yet.
+    // The two defaults say that these are all the rows of the key, and that no destination has
+    // received any of them yet.
     let mut replay = KeyReplay::new(key(), rows, ReplayScope::default(), Completeness::default());
     replay.on_read(RowState::InFlight);
     replay.on_read(RowState::InFlight);
     replay
 }
 
-/// Reports the result of the row at `index`. Returns a failure once it is time to schedule its retry.
+/// Reports the result of the row at `index`. Returns a failure once it is time to schedule its
+/// retry.
 fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<FailedAttempt> {
     let pauses_key = !matches!(result, ResendResult::Acknowledged { .. });
     let outcome = ResendOutcome { result, destination: None, may_have_arrived: true, pauses_key };
@@ -45,7 +47,8 @@ fn a_failed_key_drains_and_then_retries_one_row() {
     let now = Instant::now();
     let mut replay = replay();
     let failure = Failure::transient("timed out");
-    // This is an ordinary failure: the destination's health is unknown, and the row was not blocked by parked events.
+    // This is an ordinary failure: the destination's health is unknown, and the row was not blocked
+    // by parked events.
     let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: false };
 
     // The first row fails. Nothing is sent or retried until the second row has an outcome too.
@@ -69,7 +72,8 @@ fn a_failed_key_drains_and_then_retries_one_row() {
 #[test]
 fn a_key_finishes_only_when_no_live_event_remains() {
     let mut replay = replay();
-    // Once the third row is sent, the core reports rows 3 and 4 as live events. The replay already has row 3, so it adds only row 4.
+    // Once the third row is sent, the core reports rows 3 and 4 as live events. The replay already
+    // has row 3, so it adds only row 4.
     replay.on_read(RowState::InFlight);
     replay.on_catch_up_requested();
     replay.on_noted([3, 4].map(|place| NotedEvent { id: row(place).id, xid: None }).to_vec());

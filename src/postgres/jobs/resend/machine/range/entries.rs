@@ -2,7 +2,8 @@
 //! such key, and removes those that it has *repaired* by delivering the missing events. An entry
 //! names the job that added it by `asked_at`, the time of the request.
 //!
-//! A job with `--only` neither adds nor removes entries, because it resends just the selected events, without the later ones.
+//! A job with `--only` neither adds nor removes entries, because it resends just the selected
+//! events, without the later ones.
 //!
 //! `self.layout` belongs to the stored cursor, whereas the `layout` of one of `self.tables`
 //! describes that table as it is now.
@@ -22,8 +23,8 @@ impl JobRange {
     pub fn pass_key(&mut self, replay: &KeyReplay, list: &mut IncompleteList) {
         list.remove(|entry| replay.repairs(entry) && self.can_repair(entry));
 
-        // The operator sees two counts: `stopped` for keys that kept failing or are incomplete, and `left_out` for keys that were
-        // not resent because they have parked events.
+        // The operator sees two counts: `stopped` for keys that kept failing or are incomplete, and
+        // `left_out` for keys that were not resent because they have parked events.
         let mut counts_as_stopped = replay.stop_cause() == Some(IncompleteCause::Failed);
         // A row without an ordering key has no order to restore.
         let must_be_complete = !self.job.only && replay.key().ordering_key.is_some();
@@ -40,7 +41,8 @@ impl JobRange {
             }
         }
 
-        // Count each key only once. If one of its events violated a schema, the key was already added to `stopped` at that time.
+        // Count each key only once. If one of its events violated a schema, the key was already
+        // added to `stopped` at that time.
         if counts_as_stopped && !replay.is_counted_as_stopped() {
             self.job.progress.stopped += 1;
         }
@@ -50,9 +52,9 @@ impl JobRange {
         self.set_cursor(JobCursor::After { key: replay.number() });
     }
 
-    /// Handles a cursor within a key whose remaining rows were deleted: records the key as incomplete, and moves past it.
-    /// `next_key` is the first key that still has rows after the cursor, so the rows were deleted if that is not the cursor's
-    /// key.
+    /// Handles a cursor within a key whose remaining rows were deleted: records the key as
+    /// incomplete, and moves past it. `next_key` is the first key that still has rows after the
+    /// cursor, so the rows were deleted if that is not the cursor's key.
     pub fn pass_key_if_deleted(&mut self, next_key: Option<i64>, list: &mut IncompleteList) {
         if self.job.only {
             return;
@@ -72,10 +74,12 @@ impl JobRange {
         self.set_cursor(after_key);
     }
 
-    /// Whether `entry` stands for the whole current table, and this job repairs it by resending all of its rows.
+    /// Whether `entry` stands for the whole current table, and this job repairs it by resending all
+    /// of its rows.
     pub fn repairs_table(&self, entry: &IncompleteEntry) -> bool {
-        // A job cannot repair an entry that it has added itself, because it does not go back to the affected keys. The exception is
-        // `TableChanged`, after which the job starts the table again.
+        // A job cannot repair an entry that it has added itself, because it does not go back to the
+        // affected keys. The exception is `TableChanged`, after which the job starts the
+        // table again.
         let is_own_failure = entry.asked_at == self.job.asked_at
             && entry.missing.cause != IncompleteCause::TableChanged;
         entry.key.is_none()
@@ -84,7 +88,8 @@ impl JobRange {
             && self.tables.front().is_some_and(|table| table.has_all_rows)
     }
 
-    /// Records the whole table as incomplete, because the job can neither finish nor identify the keys that it has partly sent.
+    /// Records the whole table as incomplete, because the job can neither finish nor identify the
+    /// keys that it has partly sent.
     pub(super) fn record_incomplete_table(
         &self,
         cause: IncompleteCause,
@@ -93,7 +98,8 @@ impl JobRange {
         if !self.job.only
             && let Some(table) = &self.layout.table
         {
-            // `rerouted` is set if the routes changed while keys were partly sent. Their former destinations may then lack events too.
+            // `rerouted` is set if the routes changed while keys were partly sent. Their former
+            // destinations may then lack events too.
             if self.layout.rerouted.is_some() {
                 list.add(self.table_entry(table, IncompleteCause::Rerouted));
             }
@@ -113,14 +119,16 @@ impl JobRange {
     /// the routes no longer use.
     fn can_repair(&self, entry: &IncompleteEntry) -> bool {
         let Some(table) = self.tables.front() else { return false };
-        // A renamed table keeps its OID, which is valid only within one database. A restored or recreated table keeps only its name.
+        // A renamed table keeps its OID, which is valid only within one database. A restored or
+        // recreated table keeps only its name.
         let has_same_oid = table.layout.oid == entry.oid && self.layout.database == entry.database;
         let is_same_table = has_same_oid || table.layout.name == entry.table;
         is_same_table && !self.job.only && !entry.is_rerouted() && entry.to == self.job.to
     }
 
-    /// Returns the events that the key's former destination may lack, or `None` unless the routes changed after its resend had begun.
-    /// `layout.rerouted` is the number of the last key that had begun at that change.
+    /// Returns the events that the key's former destination may lack, or `None` unless the routes
+    /// changed after its resend had begun. `layout.rerouted` is the number of the last key that
+    /// had begun at that change.
     fn missing_at_former_destination(&self, replay: &KeyReplay) -> Option<MissingEvents> {
         let last_rerouted_key = self.layout.rerouted?;
         if replay.number() > last_rerouted_key {

@@ -1,4 +1,5 @@
-//! Moves a resend job from table to table, and finds its position again after a table or its routes have changed.
+//! Moves a resend job from table to table, and finds its position again after a table or its routes
+//! have changed.
 //!
 //! A cursor is valid only while its table's *sort signature* stays the same: the SQL expressions
 //! for a row's key number and place. Otherwise the job starts that table again. If keys were only
@@ -13,17 +14,20 @@ use crate::postgres::store::resend_job::TableLayout;
 use crate::primitives::sabotage::{self, Fault};
 
 impl JobRange {
-    /// The current table's OID. Returns `None` before [`Self::on_tables`] is called, and after the last table.
+    /// The current table's OID. Returns `None` before [`Self::on_tables`] is called, and after the
+    /// last table.
     pub fn table_oid(&self) -> Option<u32> {
         self.tables.front().map(|table| table.layout.oid)
     }
 
-    /// Whether the job knows which table its cursor is in, even if that table cannot be looked up in the catalog now.
+    /// Whether the job knows which table its cursor is in, even if that table cannot be looked up
+    /// in the catalog now.
     pub fn has_stored_table(&self) -> bool {
         self.layout.table.is_some()
     }
 
-    /// Finds the job's position among `tables`, which are sorted by name. Their OIDs are valid in `database`.
+    /// Finds the job's position among `tables`, which are sorted by name. Their OIDs are valid in
+    /// `database`.
     pub fn on_tables(
         &mut self,
         database: String,
@@ -41,8 +45,9 @@ impl JobRange {
             (None, _) => false,
         };
         if has_changed {
-            // Starting the table again also resends the rows that were rejected, which `not_sent` counts. A receiver that deduplicates
-            // could accept such a row now, but discard the key's later events as duplicates, and so be left with an old event.
+            // Starting the table again also resends the rows that were rejected, which `not_sent`
+            // counts. A receiver that deduplicates could accept such a row now, but
+            // discard the key's later events as duplicates, and so be left with an old event.
             let has_rejections = self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty();
             if current.is_some() && has_rejections {
                 self.record_incomplete_table(IncompleteCause::Rejected, incomplete_list);
@@ -51,8 +56,9 @@ impl JobRange {
             }
         }
 
-        // The stored OIDs are absent or come from another database, as after a restore. Tables are resent in the order of their
-        // names, so those before the cursor's table are complete.
+        // The stored OIDs are absent or come from another database, as after a restore. Tables are
+        // resent in the order of their names, so those before the cursor's table are
+        // complete.
         if self.layout.database != database {
             let cursor_table = self.stored_cursor().table;
             let earlier = tables.iter().filter(|table| table.layout.name.sql() < cursor_table);
@@ -70,8 +76,8 @@ impl JobRange {
 
     /// Completes the current table, which has no further keys, and starts the next one.
     pub fn finish_table(&mut self, incomplete_list: &mut IncompleteList) {
-        // If the whole table was recorded as incomplete, a job that has resent all of its rows has resolved that. Entries with another
-        // slot belong to other shards, and stay.
+        // If the whole table was recorded as incomplete, a job that has resent all of its rows has
+        // resolved that. Entries with another slot belong to other shards, and stay.
         incomplete_list.remove(|entry| self.repairs_table(entry) && entry.slot == self.slot);
         // This sabotage records the table as incomplete, although the job has finished it.
         if sabotage::active(Fault::InventIncomplete) {
@@ -84,7 +90,8 @@ impl JobRange {
         self.start_table();
     }
 
-    /// Returns the index of the cursor's table. Its OID survives a rename, and its name survives a restore.
+    /// Returns the index of the cursor's table. Its OID survives a rename, and its name survives a
+    /// restore.
     fn find_cursor_table(&self, database: &str, tables: &[SelectedTable]) -> Option<usize> {
         if self.layout.database == database
             && let Some(stored) = &self.layout.table
@@ -144,17 +151,20 @@ impl JobRange {
         };
 
         let progress = &mut self.job.progress;
-        // This value of `started` lies before the table's first key. Such pairs are ordered by table name, and then by key.
+        // This value of `started` lies before the table's first key. Such pairs are ordered by
+        // table name, and then by key.
         let no_key = None;
         let nothing_started = (table.name.sql(), encode_last_key(no_key));
         progress.started = match progress.started.take() {
-            // An earlier release has run this job, and its `started` may already lie in this table or a later one.
+            // An earlier release has run this job, and its `started` may already lie in this table
+            // or a later one.
             Some(started) if self.layout.is_lagging => Some(started.max(nothing_started)),
             _ => Some(nothing_started),
         };
         progress.cursor = Some(JobCursor::TableStart.encode(table.name.sql()));
 
-        // If the same table starts again after a rename, the layout keeps its old name, because the job's filter may use that name.
+        // If the same table starts again after a rename, the layout keeps its old name, because the
+        // job's filter may use that name.
         if let Some(previous) = previous
             && previous.oid == table.oid
         {

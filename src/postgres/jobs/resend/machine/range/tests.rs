@@ -20,8 +20,9 @@ fn table(name: &str) -> SelectedTable {
     SelectedTable { layout, routes: vec![1], has_all_rows: true }
 }
 
-/// Returns the resend state of `KEY`, which has two rows, at places 1 and 2 within the key. The defaults say that the key has no other
-/// rows, and that no destination lacks any of its events so far.
+/// Returns the resend state of `KEY`, which has two rows, at places 1 and 2 within the key. The
+/// defaults say that the key has no other rows, and that no destination lacks any of its events so
+/// far.
 fn replay() -> KeyReplay {
     KeyReplay::new(key(), vec![row(1), row(2)], ReplayScope::default(), Completeness::default())
 }
@@ -46,7 +47,8 @@ fn causes(list: &IncompleteList) -> Vec<IncompleteCause> {
 #[test]
 fn a_partly_sent_key_resumes_after_a_restart_and_a_table_rename() {
     let mut list = IncompleteList::default();
-    // The job recognizes the renamed table by its OID, which is the same for all tables in these tests.
+    // The job recognizes the renamed table by its OID, which is the same for all tables in these
+    // tests.
     let mut range = restarted(table("renamed"), &mut list);
     assert!(range.is_cursor_within(KEY));
     assert!(range.is_reserved(KEY));
@@ -73,7 +75,8 @@ fn a_changed_table_is_incomplete_until_it_is_resent_from_the_start() {
 
 #[test]
 fn a_replaced_route_leaves_a_begun_key_incomplete_but_an_appended_one_does_not() {
-    // Before the restart, the only route has the hash 1. A route with the hash 2 either replaces it or is appended.
+    // Before the restart, the only route has the hash 1. A route with the hash 2 either replaces it
+    // or is appended.
     for (routes, expected) in [(vec![2], vec![IncompleteCause::Rerouted]), (vec![1, 2], vec![])] {
         let mut list = IncompleteList::default();
         let mut range = restarted(SelectedTable { routes, ..table("outbox") }, &mut list);

@@ -1,8 +1,9 @@
-//! Tests the fingerprint and the omission that are derived from the catalog rows (the *facts*) of each kind of publication.
+//! Tests the fingerprint and the omission that are derived from the catalog rows (the *facts*) of
+//! each kind of publication.
 //!
-//! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and `xmin`, and the OID of the
-//! table's entry. The entries of schemas and inheritance children follow the `#`: here the schema entry 40, and the
-//! transaction 42 that moved the table into the schema.
+//! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and
+//! `xmin`, and the OID of the table's entry. The entries of schemas and inheritance children follow
+//! the `#`: here the schema entry 40, and the transaction 42 that moved the table into the schema.
 //!
 //! `exceptions` are the tables in the publication's `EXCEPT` clause, and `is_via_root` is its
 //! `publish_via_partition_root` option.
@@ -15,8 +16,8 @@ use crate::postgres::replication::quote::TableName;
 /// A JSON pointer into the facts, and the value to put there.
 type FactChange = (&'static str, Value);
 
-/// Returns the facts of a permanent table. `kind` is its `relkind`, and `entry` the OID of its entry, if it has one. The
-/// entry's `xmin` is that OID plus one.
+/// Returns the facts of a permanent table. `kind` is its `relkind`, and `entry` the OID of its
+/// entry, if it has one. The entry's `xmin` is that OID plus one.
 fn table_facts(oid: u32, kind: &str, entry: Option<u32>) -> Value {
     let entry = entry.map(|oid| json!({"oid": oid, "xmin": oid + 1, "columns": null}));
     json!({"oid": oid, "kind": kind, "persistence": "p", "table_entry": entry, "schema_entry": null})
@@ -40,8 +41,8 @@ fn facts(changes: &[&FactChange]) -> RelationFacts {
     serde_json::from_value(facts).unwrap()
 }
 
-/// Asserts the fingerprint, which is `None` if some inserts are not streamed. `omission` is a part of the expected
-/// message, or `None` if the table and its column `payload` are covered.
+/// Asserts the fingerprint, which is `None` if some inserts are not streamed. `omission` is a part
+/// of the expected message, or `None` if the table and its column `payload` are covered.
 #[track_caller]
 fn assert_coverage(changes: &[&FactChange], fingerprint: Option<&str>, omission: Option<&str>) {
     let facts = facts(changes);
@@ -75,12 +76,14 @@ fn a_table_is_covered_by_name_by_schema_or_with_all_tables() {
     assert_coverage(&[&unlisted, &all_tables], Some("10/20/21"), None);
     assert_coverage(&[&unlisted], None, Some("is not in publication"));
     assert_coverage(&[&unlisted, &no_publication], None, Some("is not in publication"));
-    // In a publication of all tables, an entry excludes its table. The fix removes this table (`a`, OID 10) from `EXCEPT`, and keeps `b`.
+    // In a publication of all tables, an entry excludes its table. The fix removes this table (`a`,
+    // OID 10) from `EXCEPT`, and keeps `b`.
     assert_coverage(&[&all_tables, &exceptions], None, Some("EXCEPT (TABLE b)"));
     assert_coverage(&[&unlisted, &all_tables, &unlogged], None, Some("an unlogged table"));
     assert_coverage(&[&unlisted, &view], None, Some("a view"));
     assert_eq!(facts(&[&no_inserts]).family.fingerprint(), None);
-    // These transactions wrote the table's entry and the schema's entry, moved the table, and wrote the publication.
+    // These transactions wrote the table's entry and the schema's entry, moved the table, and wrote
+    // the publication.
     assert_eq!(facts(&[&by_schema]).family.catalog_writer_xids(), [101, 41, 42, 21]);
 }
 
@@ -101,8 +104,9 @@ fn partitions_must_be_streamed_under_the_configured_name() {
         Some("partition names"),
     );
     assert_coverage(&[&root, &leaves, &unlogged], None, Some("unlogged partition"));
-    // Here the configured table is itself a partition, and its parent's entry 99 becomes part of the fingerprint. With
-    // `publish_via_partition_root`, which `facts` sets by default, the rows arrive under the parent's name, so the table is omitted.
+    // Here the configured table is itself a partition, and its parent's entry 99 becomes part of
+    // the fingerprint. With `publish_via_partition_root`, which `facts` sets by default, the
+    // rows arrive under the parent's name, so the table is omitted.
     assert_coverage(&[&parent, &not_via_root], Some("10/20/21/99/100"), None);
     assert_coverage(&[&parent], Some("10/20/21/99/100"), Some("is not in publication"));
 }
@@ -115,7 +119,8 @@ fn each_inheritance_child_needs_its_own_entry() {
     );
     let unlisted = ("/family/children", json!([table_facts(11, "r", None)]));
 
-    // The children's entries are ordered by table OID: entry 60 of table 11, and then entry 50 of table 12.
+    // The children's entries are ordered by table OID: entry 60 of table 11, and then entry 50 of
+    // table 12.
     assert_coverage(&[&listed], Some("10/20/21/100#60/50"), None);
     assert_eq!(facts(&[&unlisted]).family.fingerprint(), None);
 }
