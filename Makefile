@@ -1,10 +1,12 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-web-ui check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
+.PHONY: help example test-frameworks check-examples check-web-ui check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check format bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
+# Stable rustfmt takes these options only on its command line.
+WRAP_COMMENTS := --config wrap_comments=true,comment_width=100
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -61,11 +63,14 @@ chaos: ## Run random faults and operations against real servers (CHAOS_SEED=, CH
 check: ## Run shellcheck, rustfmt, clippy and rustdoc
 	@dev/services install build shellcheck
 	dev/check-scripts
-	cargo fmt --check
+	cargo fmt --check -- $(WRAP_COMMENTS)
 	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --no-default-features -- -D warnings
 	RUSTDOCFLAGS='-D warnings' dev/cargo doc --locked --no-deps --document-private-items $(FEATURES)
+
+format: ## Format the Rust code, and wrap its comments at 100 columns
+	cargo fmt -- $(WRAP_COMMENTS)
 
 check-shards: ## Check that every slow test is in exactly one shard
 	@dev/check-shards
