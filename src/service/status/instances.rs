@@ -63,7 +63,7 @@ impl InstanceStatus {
             (self.is_active, "active"),
             (true, version.as_str()),
             (self.has_same_config == Some(false), "another configuration"),
-            (self.is_worse, "worse"),
+            (self.is_worse, "has a sink fault that another instance lacks"),
             (self.is_this, "this instance"),
         ] {
             if applies {

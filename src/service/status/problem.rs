@@ -182,6 +182,9 @@ impl ProblemTracker {
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of
         // its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
+        for problem in &mut problems {
+            causes::limit_effect_to_this_instance(problem, status);
+        }
         problems.extend(causes::retention_problem(status));
         problems.extend(causes::worse_instance(status));
         problems.extend(status.failing_receivers.iter().map(causes::failing_receiver));

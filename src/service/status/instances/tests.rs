@@ -57,6 +57,15 @@ fn a_standby_shows_the_problems_of_the_active_instance_but_does_not_count_them()
 }
 
 #[test]
+fn an_instance_that_cannot_start_does_not_claim_that_delivery_has_stopped() {
+    let active = ActiveStatus::of(&status("a", State::Streaming, /* is_active */ true));
+    let blocked = State::Blocked { reason: "not ready".to_owned() };
+    let status = StatusSnapshot { active, ..status("b", blocked, /* is_active */ false) };
+    let effects = Vec::from_iter(status.diagnosed().problems.into_iter().map(|it| it.effect));
+    assert_eq!(effects, ["this instance is not ready to take over from `a`"]);
+}
+
+#[test]
 fn a_standby_without_a_report_says_that_the_parked_events_are_unknown() {
     assert!(text_of(&standby().diagnosed()).contains("the parked events are unknown"));
 }

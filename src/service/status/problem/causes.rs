@@ -296,6 +296,24 @@ fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
     Some(Problem { since, fix, ..Problem::new(Kind::ReloadRefused, Warning, cause, effect) })
 }
 
+/// While another instance is active, corrects the effect of a `problem` that keeps only this one
+/// from starting.
+pub(super) fn limit_effect_to_this_instance(problem: &mut Problem, status: &StatusSnapshot) {
+    let Some(active) = status.other_active() else { return };
+    let is_local = matches!(problem.kind, Kind::SinkDown | Kind::NotStreaming | Kind::Blocked);
+    if !is_local || status.relay.state.is_ready() {
+        return;
+    }
+
+    problem.effect = format!("this instance is not ready to take over from `{}`", active.name);
+    // Such an outage is reported instead of the state, which would name the better instance.
+    if problem.kind == Kind::SinkDown
+        && let Some(unshared_fault) = &status.unshared_fault
+    {
+        problem.effect = format!("{}, so {}", unshared_fault.describe(), problem.effect);
+    }
+}
+
 /// Reports an active instance that is worse than another. A standby gives that as its state.
 pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
     let unshared_fault = status.unshared_fault.as_ref().filter(|_| status.is_active())?;
