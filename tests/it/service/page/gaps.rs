@@ -1,8 +1,7 @@
 //! Tests the web UI's list of tables that have a gap.
 //!
-//! The relay has no real gap. The test adds fake ones to the JSON that the page fetches, in which
-//! `tone` selects a gap's color. `browser.wait_for` waits until the element with a CSS selector
-//! contains all the given texts.
+//! The relay has no real gap. The test adds fake ones to the JSON that the page fetches.
+//! `browser.wait_for` waits until the element with a CSS selector contains all the given texts.
 
 use super::*;
 
@@ -13,9 +12,11 @@ const INJECT_GAPS_SCRIPT: &str = "
 window.realFetch = fetch;
 window.fetch = async (...request) => Response.json({
   ...await (await realFetch(...request)).json(),
-  gaps: [{text: 'table `a.<img>` has a gap', tone: 'bad', fix: '`pgoutbox recover`'},
-         {text: 'table `a.b` has a gap', tone: 'warning', fix: null}],
-  more_gaps: 'and 3 more gaps',
+  attention: [
+    {cause: 'table `a.<img>` has a gap', severity: 'critical', fix: '`pgoutbox recover`'},
+    {cause: 'table `a.b` has a gap', severity: 'warning', fix: null},
+  ].map((gap) => ({...gap, section: 'gaps', origin: {kind: 'other'}, kind: null, alerts: [], consequences: []})),
+  gaps_beyond_attention: 'and 3 more gaps',
 }); true";
 
 #[tokio::test(flavor = "multi_thread")]
