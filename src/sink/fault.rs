@@ -40,7 +40,7 @@ impl<'a> SinkFault<'a> {
     /// computation must not change.
     pub fn digest(&self) -> String {
         let class = self.failure.class();
-        let code = self.failure.error_code().filter(|_| class != FailureClass::Transient);
+        let code = if class == FailureClass::Transient { None } else { self.failure.error_code() };
         let servers = Vec::from_iter(self.sink.server_addresses()).join(",");
         let destination = self.destination.as_deref();
         let parts = [

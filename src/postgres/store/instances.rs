@@ -183,7 +183,8 @@ impl InstanceFollower {
     /// Reads both rows, and updates the roster. Returns `None` if the relay has no stored state.
     async fn read(&self, session: &SqlSession) -> Result<Option<InstancesReading>, Failure> {
         let is_enabled = self.state.lock().is_enabled;
-        let Some(forwarder) = self.forwarder.as_ref().filter(|_| is_enabled) else {
+        let forwarder = if is_enabled { self.forwarder.as_ref() } else { None };
+        let Some(forwarder) = forwarder else {
             self.channel.mark_roster_outdated();
             return Ok(None);
         };

@@ -38,7 +38,8 @@ impl Headline {
 
 fn describe_standby(status: &StatusSnapshot) -> String {
     // The reason of a standby names the holder of the slot or the lease.
-    let (reason, lock) = (status.relay.reason(), status.relay.lock_name());
+    let reason = status.relay.reason();
+    let lock = status.relay.lock_name();
     let text = format!("{reason}; this relay takes over when {lock} is released");
     match status.other_active() {
         Some(active) => format!("instance `{}` is active; {text}", active.name),

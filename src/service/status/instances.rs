@@ -124,7 +124,7 @@ impl StatusSnapshot {
 
     /// Returns the active instance's report, unless that is the instance that answers.
     pub fn other_active(&self) -> Option<&ActiveStatus> {
-        self.active.as_ref().filter(|_| !self.is_active())
+        if self.is_active() { None } else { self.active.as_ref() }
     }
 
     /// Whether this instance can replace another without making delivery worse. Unlike

@@ -316,7 +316,10 @@ pub(super) fn limit_effect_to_this_instance(problem: &mut Problem, status: &Stat
 
 /// Reports an active instance that is worse than another. A standby gives that as its state.
 pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
-    let unshared_fault = status.unshared_fault.as_ref().filter(|_| status.is_active())?;
+    if !status.is_active() {
+        return None;
+    }
+    let unshared_fault = status.unshared_fault.as_ref()?;
     let better = &unshared_fault.better_instance;
     let is_listed = status.instances.iter().any(|it| !it.is_this && it.name == *better);
     let fix = if is_listed {
