@@ -10,3 +10,5 @@ export function prose(text: string): (Node | string)[];
 export function bytes(count: number): string;
 export function rate(eventsPerSecond: number): string;
 export function clock(time: string): string;
+export function show(element: HTMLElement, data: unknown, children: () => (Node | string)[]): void;
+export function toned(tone: string, ...children: (Node | string | null)[]): HTMLLIElement;
