@@ -114,7 +114,7 @@ async fn measure_relay(
 /// Returns how many events were ever parked in the database. No relay may be running.
 async fn total_parked_events(bench: &Bench) -> f64 {
     let sql = bench.database.sql();
-    // A session reports its last statistics when it ends. The relay's role has the name of the
+    // An SQL session reports its last statistics when it ends. The relay's role has the name of the
     // database.
     let sessions = "SELECT pid FROM pg_stat_activity WHERE usename = current_database()";
     wait_until("the relay's sessions to end", async || {

@@ -175,7 +175,8 @@ fn remove_pause(pauses: &mut Pauses, name: &str, sinks: &[(String, SinkConfig)])
         } else if pause.applies_to(name, sinks) {
             was_paused = true;
             // A pause recognizes a renamed sink by its address. Several sinks can share that
-            // address, so `other_sinks` exempts only this one, and the others stay paused.
+            // address, so the pause is kept while it covers another sink. Adding `name` to
+            // `Pause::other_sinks` exempts only this one.
             pause.other_sinks.push(name.to_owned());
             if sinks.iter().any(|(other, _)| pause.applies_to(other, sinks)) {
                 pauses.pauses.push(pause);
@@ -219,6 +220,7 @@ mod tests {
         let sink = |name: &str| (name.to_owned(), SinkConfig::Stdout);
         let pause = Pause::of_sink("billing", &[sink("billing")]).unwrap();
         let mut pauses = Pauses { revision: 1, pauses: vec![pause] };
+        // Both sinks have the address of `billing`, which is gone, so its pause covers both.
         let sinks = [sink("invoices"), sink("refunds")];
 
         assert!(remove_pause(&mut pauses, "invoices", &sinks));

@@ -101,8 +101,8 @@ pub async fn init(
     let (sample_checks, _) = check_sample(&outbox, &registry).await;
     fail_on_first_error(&sample_checks)?;
 
-    // Find the starts before the group is registered, so that a failure leaves no group that holds
-    // back retention.
+    // Decide where each new topic starts before the group is registered, so that a failure leaves
+    // no group that holds back retention.
     let existing_group = registry.group(&config.group).await?;
     let starts =
         find_new_topic_starts(&outbox, existing_group.as_ref(), options.skip_existing).await?;
@@ -175,9 +175,9 @@ pub async fn find_new_topic_starts(
 
         // The lock table's offsets may come from an earlier relay that was dropped. A relay commits
         // an offset before its sweeps have searched that far for late rows, so adopting the
-        // offset unchanged could skip such rows. The stored *handover* record says how
-        // far that relay had swept, and `floor` lowers an offset to that point. `claim` reads or
-        // creates the record.
+        // offset unchanged could skip such rows. The stored *handover* record says how far that
+        // relay had swept, and `Handover::floor` lowers an offset to that point. `Handover::claim`
+        // reads or creates the record.
         let handover = Handover::claim(&outbox.client, config, topic).await?;
         let adopt =
             |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
@@ -201,7 +201,7 @@ pub async fn find_new_topic_starts(
             .unwrap_or_default();
         // Late rows can still appear in recent minutes. The sweeps that search for them must cover
         // those minutes even if they are empty now, so only older empty minutes are passed
-        // over. A minute is first read when it is `delay` old, and `sweeps`
+        // over. A minute is first read when it is `config.delay` old, and `config.sweeps`
         // lists, in ascending order, how long after that read each sweep follows.
         let longest_sweep_age = config.sweeps.last().copied().unwrap_or_default();
         let recent_minute = minute_of(ago(config.delay + longest_sweep_age));

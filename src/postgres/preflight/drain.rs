@@ -47,6 +47,7 @@ pub async fn require_no_messages(
     source: &PostgresConfig,
     view: &RelayView,
 ) -> Result<(), Failure> {
+    // These are the prefixes of the logical messages that the relay last streamed.
     let prefixes = &view.state.registry.prefixes;
     let include_inserts = false;
     if !prefixes.is_empty()
@@ -67,7 +68,8 @@ pub fn undrained_slot_failure(slot: &str, why: Failure) -> Failure {
 }
 
 /// Applies [`require_no_messages`] to a temporary copy of the slot, because only one client at a
-/// time can read a slot. If the server has no room for a copy, it tries the slot itself.
+/// time can read a slot. If the copy fails, as when the server has no free slot, the original is
+/// read instead.
 async fn require_no_messages_in_copy(
     context: &Context<'_>,
     view: &RelayView,

@@ -3,8 +3,8 @@
 //!
 //! The server streams only durable WAL, so a write's barrier is met once the replication stream has
 //! passed it. With a backlog, however, the stream reaches the barrier only at the backlog's end,
-//! and the slot would stand still until then. So the store's [worker](super::worker) also asks the
-//! server between its jobs.
+//! and the slot would stand still until then. So between two store jobs, the
+//! [worker](super::worker) also asks the server which position is durable.
 
 use std::time::Duration;
 

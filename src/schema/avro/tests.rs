@@ -364,7 +364,8 @@ fn a_null_or_empty_array_is_skipped_only_if_no_field_can_hold_it() {
     let no_prefix = &[];
     let skippable = OptionalMembers { nulls: true, empty_arrays: true };
     // `lines` and `limit` can hold their values. `count` cannot be null, and gets its default.
-    // `other` and `more` have no field.
+    // `other` and `more` have no field. `id` is absent, and gets its default although that is not a
+    // valid UUID.
     let data = schema.encode_json(no_prefix, json, skippable);
     assert_eq!(
         schema.decode(&data.unwrap()).unwrap(),

@@ -25,6 +25,7 @@ const NO_WAIT_MS: u64 = 0;
 struct ReshardProgress {
     /// The events with lower numbers were written before the wait began.
     first_new_event: usize,
+    /// The smallest number of those earlier events' deliveries that has been pending so far.
     fewest_pending: usize,
     /// The lines in which any run of the command has reported a step.
     reported_steps: BTreeSet<String>,
@@ -55,7 +56,8 @@ impl ReshardProgress {
 }
 
 /// Returns whether a line of the command's output reports a step, as in `dropped slot r0`. Such a
-/// line begins with a lowercase word, unlike a log line.
+/// line begins with a lowercase word, unlike a log line. The lines `waiting` and `retry` report an
+/// obstacle instead of a step.
 fn is_step(line: &str) -> bool {
     let Some(label) = line.split_whitespace().next() else { return false };
     label.bytes().all(|byte| byte.is_ascii_lowercase()) && !["waiting", "retry"].contains(&label)
@@ -160,6 +162,7 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
 
     let mut command = walk.start_reshard(relay, to)?;
+    // Write events at two random moments shortly after the command has started.
     for _ in 0..2 {
         let wait_ms = walk.rng.random_range(10..300);
         command.process.wait_for_exit(wait_ms);

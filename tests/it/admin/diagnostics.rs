@@ -106,9 +106,7 @@ async fn wait_for_warning(settings: &Settings, words: &[&str]) -> String {
 
 /// Repeats `check` until it reports no warning or error.
 async fn wait_for_clean_check(settings: &Settings) {
-    // The text describes the wait if it times out. "Without a word" means without a warning or an
-    // error.
-    wait_until("a check without a word", async || {
+    wait_until("a check without a warning or an error", async || {
         let problems = warnings_and_errors(&check(settings).await);
         if !problems.is_empty() {
             eprintln!("{problems:#?}");

@@ -23,6 +23,7 @@ const JSON_TYPE: &str = "Content-Type: application/json";
 async fn a_sink_is_paused_and_resumed(server: Server) {
     let (database, settings) = set_up(server).await;
     let mut relay = Relay::streaming(&settings).await;
+    // These have an unknown sink, a misspelled field and an invalid duration.
     for invalid in [json!({"sink": "other"}), json!({"sinks": "out"}), json!({"for": "soon"})] {
         post(&settings, "/pause", invalid, 400).await;
     }
@@ -30,6 +31,7 @@ async fn a_sink_is_paused_and_resumed(server: Server) {
     post(&settings, "/pause", json!({"sink": "out", "for": "2h", "reason": "upgrade"}), 202).await;
     let status = relay.wait_status("the pause", |it| it["paused"][0]["is_drained"] == true).await;
     assert_eq!(status["paused"][0]["reason"], "upgrade");
+    // The request names no operator, so the client's address is recorded instead.
     assert_eq!(status["paused"][0]["operator"], "127.0.0.1");
     database.insert("order", "a", 1).await;
     relay.wait_status("the event", |it| it["events_received"] == 1).await;
@@ -46,6 +48,8 @@ async fn a_resend_is_planned_started_and_canceled(server: Server) {
     database.insert("order", "a", 2).await;
     database.insert("order", "b", 3).await;
     relay.wait_printed(3).await;
+    // A request needs either a filter or `all`, but not both, and a table alone is no filter. Its
+    // rate must be positive, and it may not redirect the events.
     for invalid in [
         json!({"table": "outbox"}),
         json!({"all": true, "key": "a"}),
@@ -54,6 +58,7 @@ async fn a_resend_is_planned_started_and_canceled(server: Server) {
     ] {
         post(&settings, "/resend", invalid, 400).await;
     }
+    // There is no resend to cancel yet, and a request that selects no event fails.
     post(&settings, "/resend/cancel", json!({}), 409).await;
     assert_eq!(request_resend(&settings, json!({"key": "unknown"})).await["state"], "failed");
 
@@ -66,7 +71,7 @@ async fn a_resend_is_planned_started_and_canceled(server: Server) {
     assert_eq!(wait_for_resend(&settings, "done").await["sent"], 2);
     relay.wait_printed(5).await;
 
-    // The pause keeps the next resend from finishing.
+    // The pause keeps the next resend from finishing, so the request after it fails.
     post(&settings, "/pause", json!({}), 202).await;
     relay.wait_status("the pause", |it| it["paused"][0]["is_drained"] == true).await;
     assert_eq!(request_resend(&settings, json!({"all": true})).await["state"], "started");
@@ -83,15 +88,15 @@ async fn a_resend_is_planned_started_and_canceled(server: Server) {
 }
 
 /// The standby stores the resend without notifying the active instances, so they must find it at
-/// their periodic check. They also depend on that check if an instance loses the stream while it
-/// counts the events of a request.
+/// their periodic check. The same check finds the resend if the instance that accepted the request
+/// stops being active while it counts the events.
 async fn a_standby_starts_a_resend_on_every_shard(server: Server) {
     let (database, settings) = set_up_shards(server, 2).await;
     let mut shards = [Relay::start_shard(&settings, 0), Relay::start_shard(&settings, 1)];
     for shard in &mut shards {
         shard.wait_state("streaming").await;
     }
-    // This chooses new HTTP ports.
+    // `with_shards` chooses new HTTP ports, so that the standby does not use those of the shards.
     let standby_settings = settings.with_shards(2);
     let mut standby = Relay::start_shard(&standby_settings, 0);
     standby.wait_state("standby").await;
@@ -135,7 +140,9 @@ async fn parked_keys_and_events_are_paged(server: Server) {
         let events = read_pages(&settings, "events", &filter).await;
         assert_eq!(column(&events, "id"), json!([ids[0], ids[2], ids[4]]));
     }
+    // This key is a quote, a backslash and a NUL byte. It must match nothing, and cause no error.
     assert!(read_pages(&settings, "events", "key=%27%5C%00").await.is_empty());
+    // `after` must be a number for keys, and a place such as `16/B374D848:3` for events.
     for invalid in ["/parked/keys?after=x", "/parked/keys?limit=0", "/parked/events?after=1"] {
         assert_eq!(relay.get(invalid).await.unwrap().0, 400, "{invalid}");
     }
@@ -173,6 +180,7 @@ async fn other_sites_and_requests_without_the_token_are_refused(server: Server) 
 
     let settings = settings.with("http.token", "open-sesame");
     let relay = Relay::streaming(&settings).await;
+    // None of the refused requests above has stored a pause.
     assert!(relay.status().await.unwrap()["paused"][0].is_null());
     for route in reads.into_iter().chain(changes) {
         assert_eq!(send(&settings, route, &[LOCAL_HOST, JSON_TYPE], "").await.0, 401, "{route}");
@@ -240,7 +248,8 @@ fn column(entries: &[Value], field: &str) -> Value {
     entries.iter().map(|entry| entry[field].clone()).collect()
 }
 
-/// Repeats the request while it times out, as it can on a loaded machine.
+/// Returns the JSON at `path`. Repeats the request while the answer is 503, which a timeout causes
+/// on a loaded machine.
 async fn get(settings: &Settings, path: &str) -> Value {
     wait_until(path, async || {
         let (code, answer) = send(settings, &format!("GET {path}"), &[LOCAL_HOST], "").await;

@@ -25,9 +25,9 @@ impl Session<'_, '_> {
     pub(super) fn expect_steady_catch_up(&mut self) -> Checked {
         let mut rounds_without_delivery = BTreeMap::<Key, usize>::new();
         let mut rounds_without_confirmation = 0;
-        // `effects.confirm` is the position that the core has confirmed.
         while self.world.facts.iter().any(|facts| !facts.is_written) {
             let earlier_message_count = self.world.messages.len();
+            // `effects.confirm` is the position that the core has confirmed.
             let earlier_position = self.effects.confirm;
             self.run_round()?;
 

@@ -120,6 +120,8 @@ impl<'a> ManagementApi<'a> {
     /// Returns the cluster's alarms that block publishers, or none if the request fails. Unlike
     /// `/api/nodes`, this endpoint needs no `monitoring` tag.
     pub(super) async fn alarms(&self) -> Vec<ResourceAlarm> {
+        // The endpoint lists the alarms in a response with an error status, which `Self::get` would
+        // reject.
         let response = self.peer().get("/api/health/checks/alarms").await.ok();
         let check = response.and_then(|it| serde_json::from_slice::<AlarmCheck>(it.body()).ok());
         let alarms = check.into_iter().flat_map(|it| it.alarms);

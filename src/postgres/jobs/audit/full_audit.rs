@@ -84,6 +84,7 @@ impl Audit {
             return Ok(listed);
         }
         let scope = self.scope().await?;
+        // The search for receipts needs the table to have a column with the creation time.
         for table in scope.catalog.tables.values().filter(|it| it.creation_time().is_some()) {
             let Some(expected) = scope.expectation(table) else { continue };
             let is_in_table = |row: &UnaccountedRow| row.may_be_in(table, &expected.state);
@@ -92,6 +93,7 @@ impl Audit {
                 wanted.insert(row.key, row.created_at);
             }
 
+            // The search removes from `wanted` the rows that now have a receipt or are parked.
             ReceiptSearch::default().run(self.session.get().await?, &expected, &mut wanted).await?;
             let resolved: Vec<_> = listed
                 .extract_if(.., |row| is_in_table(row) && !wanted.contains(row.key))

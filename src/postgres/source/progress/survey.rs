@@ -135,9 +135,10 @@ impl SurveyRequest {
     /// were sent alone, consumers would receive an old event last. The sabotage
     /// `BackfillRowAlone` causes exactly that.
     ///
-    /// Finding the later rows needs an order column that follows the order of the inserts, and
-    /// `unordered_sequence` is set if its sequence does not ensure that. A table with a status
-    /// column needs no repeats, because `xmin` does not decide what is processed there.
+    /// Finding the later rows needs an order column that follows the order of the inserts.
+    /// `Table::unordered_sequence` is set if the column's sequence does not ensure that. In a table
+    /// with a status column, `xmin` does not decide what is processed, so no processed row needs
+    /// to be sent again.
     pub fn may_repeat_keys(&self) -> bool {
         !self.uses_status_column
             && self.table.order_column.is_some()

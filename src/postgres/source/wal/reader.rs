@@ -3,7 +3,7 @@
 //! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for
 //! room in the window or for the relay lasts longer than a [`TICK`]. Between the waits, the reader
 //! sends the status updates that report the confirmed position and keep the connection alive. It
-//! also shares its positions with the guard, and obeys its permit.
+//! also shares its positions with the guard, and obeys the guard's permit.
 //!
 //! The reader's `progress` is its `StreamState`, which applies the permit, decides which position
 //! may be confirmed, and knows the current protocol. Its `feedback` schedules the status updates
@@ -61,8 +61,8 @@ const BACKLOG_THRESHOLD_MICROS: i64 = 50_000;
 /// Once this many changes are buffered, they are sent to the relay without waiting for their
 /// commit.
 const MAX_CHANGES_AWAITING_COMMIT: usize = 16;
-/// How often the reader tries to send the changes that it had read before the stream broke. Each
-/// try takes up to a tick.
+/// How many times the reader tries to send the changes that it had read before the stream broke.
+/// Each try takes up to a tick.
 const FINAL_SEND_ATTEMPTS: u32 = 10;
 
 /// The reader's ends of its channels.
@@ -113,7 +113,7 @@ pub(super) struct Reader {
     paused_since: Option<Instant>,
 }
 
-/// The transaction between whose Begin and Commit messages the reader is.
+/// A transaction whose Begin message the reader has read, but not yet its Commit message.
 #[derive(Clone, Copy, Debug)]
 struct OpenTransaction {
     transaction: Transaction,
@@ -161,7 +161,7 @@ impl Reader {
         }
     }
 
-    /// Reads until the source ends it or the stream breaks.
+    /// Reads until the source requests a stop or the stream breaks.
     pub(super) fn run(mut self) -> Result<(), Failure> {
         let ended = self.read_until_stopped();
         self.share_report();

@@ -6,9 +6,10 @@
 //! both wait until they are filled in, or a `null` entry in `former_columns` accepts them.
 //!
 //! The relay does not work out when a row was written. Instead, each read has a `caught_up_xid`:
-//! the `xmax` of a snapshot whose rows are all processed. A replacement that the relay noticed at a
-//! lower transaction ID is *closed*, because `DROP COLUMN` waits for all writers, so only newer
-//! rows are left. Any other replacement is *open*. With the value 0, as in a resend, all are open.
+//! the `xmax` of a snapshot whose rows are all processed. A replacement that may have lost values
+//! is *open* until `caught_up_xid` exceeds the transaction ID at which the relay noticed that.
+//! `DROP COLUMN` waits for all writers, so only newer rows are left after that point. If
+//! `caught_up_xid` is 0, as in a resend, every such replacement is open.
 
 use crate::outbox::{Tuple, Value};
 

@@ -42,8 +42,8 @@ impl Parker {
     /// Why a sink accepts no events, or `None` if no such reason is known.
     ///
     /// A sink is presumed to work if it is reachable, and its circuit breakers do not count it as
-    /// stalled. The exception is an only sink that could not connect at startup and has not
-    /// reported since, whose `startup_failure` is returned.
+    /// stalled. There is one exception: if the relay's only sink could not connect at startup and
+    /// has not reported its state since, this returns `Pipeline::startup_failure`.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,

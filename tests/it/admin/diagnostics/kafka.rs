@@ -170,8 +170,7 @@ async fn check_reports_a_missing_topic_without_auto_creating_it() {
         .await
         .expect_finding_and_get_fix("warning", &[&missing, "the brokers will auto-create it"]);
     assert!(fix.contains(&create), "{fix}");
-    // The "look" in this message is the metadata request that `check` has made.
-    assert!(!topics.exists("order"), "created by a look");
+    assert!(!topics.exists("order"), "`check` has created the topic");
 
     // This user cannot see that the brokers create topics automatically, so the missing topic is an
     // error.
@@ -184,5 +183,5 @@ async fn check_reports_a_missing_topic_without_auto_creating_it() {
     let fix =
         check(&settings).await.expect_finding_and_get_fix("error", &[&missing, "does not exist"]);
     assert!(fix.contains(&create), "{fix}");
-    assert!(!topics.exists("order"), "created by a look");
+    assert!(!topics.exists("order"), "`check` has created the topic");
 }

@@ -52,8 +52,8 @@ impl Fixture {
         let outbox = PolledOutbox::create_in(database, name_hint).await;
         let role = outbox.database.name();
         outbox.database.sql().run(&format!("ALTER ROLE {role} REPLICATION")).await;
-        let by_wal = outbox.settings.clone().with("source.postgres.mode", "wal");
-        Self { outbox, wal_settings: by_wal }
+        let wal_settings = outbox.settings.clone().with("source.postgres.mode", "wal");
+        Self { outbox, wal_settings }
     }
 
     fn settings_for(&self, mode: Mode) -> &Settings {
@@ -118,7 +118,7 @@ async fn repeated_switches_under_load_lose_and_reorder_nothing(server: Server) {
         records,
         &fixture.outbox.topics,
     ));
-    assert!(duplicates < 50, "{duplicates} copies of {} events", history.len());
+    assert!(duplicates < 50, "{duplicates} duplicates among {} events", history.len());
 }
 
 /// One process switches its mode on each SIGHUP, while the application keeps writing.
@@ -154,14 +154,14 @@ async fn kills_during_switches_lose_and_reorder_nothing(server: Server) {
     let load = Workload::endless().start(&fixture.outbox.database).await;
     let mut reader = Reader::new(&fixture.outbox.topics);
     for turn in 0..small_unless_soak(12, 60) {
-        // Two runs in WAL mode alternate with two in polling mode. The former are killed after a
-        // random stage of creating the slot, and the latter after stage 0, which is the
-        // start of the process.
-        let (stage, settings) = match turn % 4 {
+        // Two runs in WAL mode alternate with two in polling mode. The former are killed in a
+        // random phase of the switch to a slot, and the latter in phase 0, which begins with the
+        // process.
+        let (phase, settings) = match turn % 4 {
             0 | 1 => (rand::rng().random_range(0..SWITCH_PHASES.len()), &fixture.wal_settings),
             _ => (0, &fixture.outbox.settings),
         };
-        kill_in_phase(stage, settings, &mut reader).await;
+        kill_in_phase(phase, settings, &mut reader).await;
     }
 
     fixture.outbox.topics.configure("payment", &[]).await;
@@ -236,7 +236,7 @@ async fn streamed_rows_are_not_redelivered_when_polling_by_status_column(server:
     // delivery.
     let all_processed = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
                      FROM outbox, (SELECT published_to FROM pgoutbox.relay) AS relay";
-    wait_until("all of it to be known as processed", async || {
+    wait_until("every row to count as processed", async || {
         (database.sql().value(all_processed).await.as_deref() == Some("t")).then_some(())
     })
     .await;

@@ -217,6 +217,7 @@ async fn run_with_init_sends_an_added_table_from_its_first_row(
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
     fixture.set_source_option("tables", json!(["public.outbox", "public.outbox_2"]));
+    // `run --init` adds the table to the publication, so the relay connects as the administrator.
     fixture.set_source_option("url", fixture.database.admin_url());
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     relay.wait_state("streaming").await;
@@ -249,6 +250,8 @@ async fn no_row_overtakes_a_gap_while_a_column_is_missing(mut fixture: Fixture) 
     expect_order_despite_blocked_backfill(fixture, DROP_USED_COLUMN, RESTORE_USED_COLUMN).await
 }
 
+/// The relay drains its slot in order to switch to polling, while the table is missing from the
+/// publication. Event 2 is in the slot, and must still wait for event 1.
 async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.set_source_option("mode", "table");

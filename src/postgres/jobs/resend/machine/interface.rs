@@ -38,10 +38,10 @@ pub enum ResendStep {
     /// Read as many of these rows as fit into a page, and call `on_read`.
     Read { oid: u32, rows: Vec<ResendRow>, xids: Vec<u32> },
     /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`.
-    /// If no job is running, it is `None`, and only the edits are stored.
+    /// The job is `None` if none is running, and then only the edits are stored.
     Save(Option<Box<ResendJob>>, Vec<IncompleteEdit>),
-    /// Wait until this time, if any. Stop waiting to call `on_report` if the core reports on resent
-    /// events, or `on_wake` if a command notifies the relay of a request.
+    /// Wait until this time, if any. If the core reports on resent events first, call `on_report`.
+    /// If a command notifies the relay of a request first, call `on_wake`.
     Wait(Option<Instant>),
 }
 

@@ -110,12 +110,13 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
     old.wait_printed(10).await;
     scenario.stop(old, "TERM").await;
 
-    // The release's retention must not delete the pinned table's undelivered rows.
+    // The release's retention must not delete the pinned table's undelivered rows. Every row has a
+    // creation time one day in the past, so `--keep 1m` does not protect it.
     scenario.run_sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
     let clean = Relay::command(&scenario.released_settings(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
-    // All 10 rows must still exist, unless the release has delivered them. It can do so if it knows
-    // the current state format.
+    // All 10 rows must still exist, unless the release has delivered them, which a release that
+    // knows the current state format can do.
     let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
     assert!(
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),
