@@ -227,7 +227,7 @@ async fn time_parked_drain() -> f64 {
     let _relay = Relay::streaming(&fixture.settings).await;
 
     fixture.sink.stop().await;
-    // The relay pauses parking if the parked events would take more than a tenth of the WAL written
+    // The relay stops parking if the parked events would take more than a tenth of the WAL written
     // during the outage. So each transaction is followed by 1.25 MiB of unrelated WAL, which is
     // enough for its events to be parked.
     let unrelated_wal_bytes = MIB * 5 / 4;
@@ -274,7 +274,8 @@ async fn time_slot_recovery() -> f64 {
     wait_until("parked events", async || (fixture.parked_count().await == events).then_some(()))
         .await;
 
-    // More events are committed just before and just after the slot is lost.
+    // More events are committed just before and just after the slot is lost. The outage then lasts
+    // for another 20 seconds.
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
     fixture.invalidate_slot().await;
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
@@ -297,7 +298,7 @@ async fn time_slot_recovery() -> f64 {
         .iter()
         .map(|relay| relay.log().matches("recovering the invalidated slot").count())
         .sum();
-    assert_eq!(recoveries, 1);
+    assert_eq!(recoveries, 1, "the slot must be recovered exactly once");
     assert_eq!(fixture.query_number("SELECT count(*) FROM pg_replication_slots").await, 0);
     seconds
 }

@@ -1,4 +1,5 @@
-//! Fuzzes the configuration parser. No secret may leak, and a printed configuration must parse to the same result.
+//! Fuzzes the configuration parser. No secret may leak, and a printed configuration must parse to
+//! the same result.
 
 #![no_main]
 

@@ -105,8 +105,8 @@ struct Comparison<'a> {
     events: ComparedEvents,
     /// The event groups, by which a suggested resend selects events.
     groups: EventGroups,
-    /// The records that matched no event and await a lookup by ID, each with its topic and
-    /// identity.
+    /// The records that matched no event, each with its topic and identity. Their event IDs have
+    /// yet to be looked up in the tables.
     unmatched_records: Vec<(ComparedTopic, TopicRecord, u64)>,
     /// Whether this is the first pass. Rows and records that every pass sees are counted only in
     /// the first.
@@ -370,6 +370,7 @@ impl Comparison<'_> {
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&normalize_id_header(&header_id)),
             event_group: self.groups.get_or_insert(table_index, &row.event),
+            // This says whether the row existed before the relay was set up.
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };

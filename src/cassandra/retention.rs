@@ -82,8 +82,8 @@ pub async fn clean(
 
             if report.held.is_some() {
                 if !is_dry_run {
-                    // Ask each relay that has missed rows of this minute to sweep for them, so that
-                    // a later cleaning can continue.
+                    // Ask each relay that has missed rows of this minute to sweep it and the later
+                    // minutes that are old enough to delete, so that a later cleaning can continue.
                     consumers
                         .request_sweeps(Cursor::start(minute), Cursor::start(end_minute))
                         .await?;

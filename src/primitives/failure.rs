@@ -40,8 +40,8 @@ pub enum FailureClass {
 
 /// One failure as an operator sees it.
 ///
-/// `Display` gives the message with the chain of causes. The fix is separate, since it is shown on
-/// a line of its own.
+/// `Display` gives the message with the chain of causes and the error code. The fix is separate,
+/// since it is shown on a line of its own.
 #[derive(Clone, Debug)]
 pub struct Failure {
     // The fields are boxed to keep results and delivery reports small: those are frequent, and
@@ -77,7 +77,7 @@ pub const CLASS_NAMES: [(FailureClass, &str); 5] = [
 ];
 
 impl FailureClass {
-    /// Returns the text in [`CLASS_NAMES`].
+    /// Returns the text in [`CLASS_NAMES`]. That lists every class, so the fallback is never used.
     pub fn name(self) -> &'static str {
         CLASS_NAMES.iter().find(|(class, _)| *class == self).map_or("fixable", |(_, name)| name)
     }

@@ -40,7 +40,8 @@ pub(super) enum JsonEncoding {
     Number,
     /// The text is known to be JSON, and is embedded unchanged.
     Json,
-    /// The text is validated, and then embedded unchanged. It is an error if it is not JSON.
+    /// The text is not known to be JSON yet. It is embedded unchanged if it is, and is an error
+    /// otherwise.
     UnvalidatedJson,
 }
 

@@ -71,8 +71,8 @@ pub(super) async fn start(
 }
 
 struct AmazonConnector {
-    /// The settings are read only once, so that an edit of the profile cannot redirect a running
-    /// sink.
+    /// What the AWS environment variables and profile say about the endpoint. They are read only
+    /// once, so that an edit of the profile cannot redirect a running sink.
     endpoint_settings: EndpointSettings,
     config: AmazonConfig,
     credentials: Arc<CredentialCache>,
@@ -86,6 +86,7 @@ struct AmazonConnector {
 impl Connector for AmazonConnector {
     type Connection = AmazonConnection;
 
+    // A FIFO queue or topic remembers only recent deduplication IDs.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
     // A FIFO queue or topic receives the event's key as the message group ID.
     const SENDS_MESSAGE_KEY: bool = true;
@@ -178,14 +179,16 @@ impl Connection for AmazonConnection {
     }
 }
 
+/// Converts an event's result to the driver's reply. A failure of the whole sink is reclassified
+/// by its cause.
 fn into_reply(result: SendResult) -> Reply {
     let Err(failure) = result else { return Reply::Accepted };
     if failure.scope() != FailureScope::Sink {
         return Reply::Failed(failure);
     }
     match ErrorCause::of(&failure) {
-        // The kind tells the service's own throttling from a throttled credential lookup, which has
-        // the same error codes.
+        // Only the service's own throttling has the kind `Throttled`. A throttled credential lookup
+        // has the same error codes, but is handled by the last arm.
         ErrorCause::Throttled if failure.kind() == FailureKind::Throttled => Reply::Failed(failure),
         // Connecting cannot tell whether AWS accepts the credentials, so only events can test that.
         // Each destination therefore counts as unavailable, and the circuit breakers find the

@@ -154,9 +154,9 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         _ => TOPIC_NAMES[topic],
     };
     let payload = match kind {
-        // This kind stands for any event that the router rejects, and the ID alternates between two
-        // reasons. An array violates the JSON Schema. `Omitted` has only the size of a
-        // value that was too large to read, here 1 GiB, which exceeds `max_event_size`.
+        // This kind stands for any event that the router rejects. An event with an odd ID gets an
+        // array, which violates the JSON Schema. The others get `Omitted`, which has only the size
+        // of a value that was too large to read, here 1 GiB, which exceeds `max_event_size`.
         Kind::Oversized if id % 2 == 1 => Value::Text(b"[]"),
         Kind::Oversized => Value::Omitted(1 << 30),
         _ => Value::Text(payload(kind)),

@@ -1,5 +1,5 @@
-//! Measures how much one large transaction delays live events, for each contender. A run takes
-//! about a minute, so it is not repeated.
+//! Measures how much one large transaction delays the *live* events that are written at a steady
+//! rate meanwhile, for pgoutbox and Debezium. A run takes about a minute, so it is not repeated.
 
 use std::cell::Cell;
 
@@ -123,6 +123,7 @@ async fn run(
     assert_eq!(fixture.record_count(&job), written + events, "duplicates of {contender:?}");
     sql.run(&format!("DROP TABLE other, {}", job.table)).await;
     fixture.clean_up(job).await;
+    // Flush this run's writes before the next run begins.
     sql.run("CHECKPOINT").await;
     vec![
         ("delay", "Worst delay, s", Some(delay)),

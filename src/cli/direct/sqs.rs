@@ -1,5 +1,5 @@
 //! Turns the value of `--sqs`, which is a queue's name or URL, into the settings of a sink and the
-//! name for its route.
+//! queue name that its route sends to.
 
 use crate::admin::import::yaml::Mapping;
 use crate::primitives::failure::Failure;
@@ -57,8 +57,8 @@ impl SqsQueue {
     }
 }
 
-/// Returns the region of one of Amazon's host names. It follows the service's name, except in the
-/// legacy form `REGION.queue`.
+/// Returns the region in one of Amazon's host names. The region follows the service's name, as in
+/// `sqs.REGION`. The legacy forms are `REGION.queue`, and `queue` alone for `us-east-1`.
 fn region_of(host: &str) -> Option<&str> {
     let domains = [".amazonaws.", ".api.aws", ".api.amazonwebservices."];
     let (labels, _rest) = domains.into_iter().find_map(|domain| host.split_once(domain))?;

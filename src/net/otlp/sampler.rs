@@ -31,8 +31,8 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
         }
     };
     move |trace_id| {
-        // These samplers use only the trace ID, so the parent, the attributes and the links are
-        // left empty.
+        // These samplers use only the trace ID, so the span's name and kind are arbitrary, and its
+        // parent, attributes and links are left empty.
         let result = sampler.should_sample(
             None::<&Context>,
             trace_id.into(),

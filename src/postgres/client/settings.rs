@@ -117,6 +117,8 @@ impl Settings {
     ) -> Result<Self, Failure> {
         let explicit = conninfo::parse_pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
+        // Name an unknown key only if it cannot be part of a password. `keys::check` rejects the
+        // other unknown keys below.
         if let Some(key) = conninfo::printable_unknown_key(&explicit) {
             let is_printable = true;
             return Err(keys::unknown_key_failure(key, is_printable));

@@ -24,8 +24,8 @@ pub(super) fn check_past_migrations(state: &State, catalog: &Catalog) -> Vec<Fin
         for note in table.resolver.migrations_since(&ColumnHistory::default()) {
             // A migration is pending if rows from before the relay noticed it may still be unread.
             let is_pending = state.caught_up_xid(table) <= note.noticed_xid;
-            // A migration changes every tenant's table, so only the first such table of each
-            // pattern is reported.
+            // The tables that match one pattern, such as one per tenant, are migrated alike. So
+            // only the first of them with this kind of finding is reported.
             let pattern = table.config.pattern.as_ref();
             let is_repeated = pattern.is_some_and(|pattern| {
                 let first_table =

@@ -95,6 +95,7 @@ pub async fn check(
         preflight.findings.push(state_table_error);
         return Ok(());
     }
+    // A slot may still exist if the relay has switched from WAL mode.
     preflight.slot = preflight.view.as_ref().and_then(|view| view.slot.clone());
     let decision =
         store::decide_start(session, source, preflight.view.as_ref(), preflight.slot.is_some())

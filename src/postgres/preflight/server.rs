@@ -142,8 +142,8 @@ pub async fn check_replication_settings(
         ));
     }
 
-    // Only a configured slot outlives the relay. Without one, the slot is temporary, and these two
-    // settings do not matter.
+    // Only a configured slot outlives the relay. Without one, the slot is temporary, and neither
+    // `idle_replication_slot_timeout` nor `max_slot_wal_keep_size` matters.
     if let Some(name) = &config.source.slot {
         let timeout: &str = row.get(5);
         if timeout != "0" {

@@ -14,9 +14,12 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 
-/// `$slot$` is replaced with the slot's name. A state row that holds a checkpoint (`polled`) is
-/// left alone. A concurrent `init` may have written it, and an update would change its `xmin`,
-/// which makes it look as if it had been restored from a dump.
+/// Writes the record, without waiting for a synchronous standby. `$slot$` is replaced with the
+/// slot's name. The columns other than `created_lsn` get the values of any new state row.
+///
+/// A state row that holds a checkpoint, which is stored in the column `polled`, is left alone. A
+/// concurrent `init` may have written it, and an update would change its `xmin`, which makes it
+/// look as if it had been restored from a dump.
 const RECORD_SQL: &str = "\
 SET LOCAL synchronous_commit = local;
 INSERT INTO pgoutbox.relay AS state (slot, system_identifier, timeline, created_lsn, home)

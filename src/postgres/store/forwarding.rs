@@ -110,6 +110,7 @@ impl ForwardedRequest {
 /// The row, with the relay's epoch and the server's time at which it was read.
 #[derive(Debug)]
 pub(super) struct RequestReading {
+    /// The row's content, which a later compare-and-swap expects to find unchanged.
     pub(super) version: ExtraRowSnapshot<ForwardedRequest>,
     pub(super) epoch: i64,
     pub(super) now: Timestamp,
@@ -219,8 +220,8 @@ impl RequestForwarder {
         }
     }
 
-    /// Accepts the request in `reading` for the session of `holder`, runs it, and stores the
-    /// answer. Does nothing if the request was accepted, withdrawn or replaced meanwhile.
+    /// Accepts the request in `reading` for the session of `holder`, has `relay` run it, and stores
+    /// the answer. Does nothing if the request was accepted, withdrawn or replaced meanwhile.
     pub(super) async fn serve(
         &self,
         reading: RequestReading,
@@ -246,6 +247,7 @@ impl RequestForwarder {
         let Some(accepted) = accepted else { return Ok(()) };
         sabotage::abort_if_active(Fault::DieAfterAcceptingRequest);
 
+        // `answer_by` is by the database's clock, so convert it to a deadline on this machine's.
         let seconds_left = forwarded.answer_by.seconds_since(reading.now);
         let deadline = reading.began + Duration::from_secs_f64(seconds_left).min(RUN_LIMIT);
         let outcome = match serde_json::from_value(request) {
@@ -308,6 +310,8 @@ impl RequestForwarder {
             };
             let result = match current.stage {
                 RequestStage::Waiting(_) if reading.now >= waiting.accept_by => {
+                    // Withdraw the request. If the row has changed meanwhile, as when the request
+                    // was accepted after all, read it again.
                     if row.replace(session, &stored, None, "true").await?.is_none() {
                         continue;
                     }

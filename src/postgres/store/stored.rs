@@ -292,8 +292,8 @@ impl StoredState {
         // that the row was copied to a server whose IDs were behind.
         //
         // A manual edit also leaves a lower `xmin` if its transaction got its ID before the relay's
-        // last write. Such an edit committed after that write, however, so the snapshot does not
-        // see the edit, which tells it apart from a copy.
+        // last write. But such an edit commits after that write, so `snapshot` does not see its
+        // transaction. That tells an edit apart from a copy.
         let Some((xmin, writer_xid)) = self.state_xmin.zip(self.writer_xid) else { return false };
         let local_xid = now.widen_xid(xmin);
         local_xid.cast_signed() < writer_xid && snapshot.sees(local_xid)

@@ -217,7 +217,7 @@ impl Dispatch {
     }
 
     /// Handles the reports in all mailboxes, and adds the settled and rejected events to
-    /// `outcomes`, for parking.
+    /// `outcomes`, which the module `parking` then handles.
     pub(super) fn collect_reports(
         &mut self,
         router: &Router,

@@ -46,6 +46,8 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
+        // The faults become this instance's first sink test. An outage among them lets
+        // `start_pipeline` continue without the broker.
         self.reload_faults = Some(faults.iter().map(sink_test::describe_fault).collect());
         let outage = faults.iter().find(|fault| fault.failure.class() == FailureClass::Transient);
         self.sink_failure = outage.map(|fault| fault.failure.clone());
@@ -53,8 +55,9 @@ impl<B: Backend> Relay<B> {
     }
 
     /// On a reload, starts the sinks while the previous relay still delivers. Starting an
-    /// unreachable sink takes time, during which the healthy sinks would get no events, and a
-    /// standby could take the stream. Such a sink keeps connecting in the background.
+    /// unreachable sink takes time. If the previous relay had already stopped, the healthy sinks
+    /// would get no events meanwhile, and a standby could take the stream. An unreachable sink
+    /// keeps connecting in the background.
     ///
     /// A paused sink is also started now. It was not probed, so only this start can reveal settings
     /// that its client rejects.
@@ -122,7 +125,7 @@ impl<B: Backend> Relay<B> {
             }
         }
         let mut pauses = self.pause_channel.current().paused_sinks(&self.config.sinks);
-        // This relay has not sent anything yet.
+        // This relay has not sent anything yet, so no paused sink has events in flight.
         for pause in &mut pauses {
             pause.is_drained = true;
         }
@@ -133,12 +136,13 @@ impl<B: Backend> Relay<B> {
         // stream. That leaves the stream to another instance, which may be able to reach the
         // broker.
         //
-        // The relay starts without the broker in three cases. The first is a reload, which has
-        // already started the sink. The second is an outage that the other instances have too: none
-        // of them would do better, and a rollout must be able to replace them with this one. The
-        // third is an exceeded WAL budget, because the relay must then park events to free the WAL.
+        // The relay starts without the broker if the sink is paused, and in three other cases. The
+        // first is a reload, which has already started the sink. The second is an outage that the
+        // other instances have too: none of them would do better, and a rollout must be able to
+        // replace them with this one. The third is an exceeded WAL budget, because the relay must
+        // then park events to free the WAL.
         //
-        // `startup_failure` is set only for such a start, and holds the sink's failure from the
+        // `startup_failure` is set only in those three cases, and holds the sink's failure from the
         // previous attempt.
         let has_started_sinks = self.started_sinks.len() == self.config.sinks.len();
         let startup_failure = match self.sink_failure.take() {

@@ -20,24 +20,32 @@ situations! {
     //
     // A backfill read rows, resumed from a stored cursor, or parked events.
     Backfilled, BackfillResumed, BackfillParked,
-    // A parked event was removed because a backfill reads its row, or the slot repeated a backfilled event.
+    // A parked event was removed because a backfill reads its row, or the slot repeated a
+    // backfilled event.
     CopyReleased, Overlap,
     // The table without an order column was unpinned while streaming, or an operator ran `recover`.
     Rejoined, Recovered,
     // The relay created a slot, found its slot replaced, or drained it before polling.
     NewSlot, ReplacedSlot, Drain,
-    // The publication did not cover a table, a pinned table's row had to wait, or a session found a table renamed.
+    // The publication did not cover a table, a pinned table's row had to wait, or a session found
+    // a table renamed.
     Gap, Held, Renamed,
-    // The relay confirmed a tagged position, instead of first writing the position to the stored state.
+    // The relay confirmed a tagged position, instead of first writing the position to the stored
+    // state.
     Tagged,
-    // The source failed or was fenced, a state write had an unknown outcome, or a failover lost commits.
+    // The source failed or was fenced, a state write had an unknown outcome, or a failover lost
+    // commits.
     Fenced, UncertainWrite, LaggingFailover,
-    // A stream resumed from a position in memory, or stored its final checkpoint, or a survey waited for writers.
+    // A stream resumed from a position in memory, or stored its final checkpoint, or a survey
+    // waited for writers.
     Resumed, CleanStop, BlockedSurvey,
-    // Receipts could not be written, or a session lost its source and left its unwritten receipts to the next session.
+    // Receipts could not be written, or a session lost its source and left its unwritten receipts
+    // to the next session.
     DiscardedReceipts, CarriedReceipts,
-    // The reader discarded a large transaction without events, fell back to pgoutput protocol 1, or returned to 2.
+    // The reader discarded a large transaction without events, fell back to pgoutput protocol 1, or
+    // returned to 2.
     DiscardedLarge, FellBack, ReturnedToProtocol2,
+    // The relay recovered from an invalidated slot.
     InvalidatedSlot,
 }
 
@@ -157,7 +165,7 @@ impl World<'_> {
             let left = server.visible(table).find(|row| !server.is_processed(&progress, *row));
             // The violation `Drain` means that the relay has not finished its work, although all
             // faults have ended.
-            ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
+            ensure!(Drain, left.is_none(), "row {left:?} stays unprocessed");
         }
         self.check_last_records()
     }

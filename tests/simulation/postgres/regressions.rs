@@ -75,8 +75,9 @@ fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
     // Before a backfill, the relay removes the parked events whose rows it will read again. It
     // works backward from each key's newest event, and stops at an event whose row is gone.
-    // `Delete(2)` skips the two rows of `Legacy` and deletes the row of the newest event,
-    // so all events of the key stay parked.
+    // `Delete` lists the rows table by table, with `Legacy` after `Orders`. `Delete(2)` thus skips
+    // the two rows of `Legacy` and deletes the row of the newest event, so all events of the key
+    // stay parked.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
 }
@@ -96,10 +97,12 @@ fn a_new_row_waits_for_a_backfill_that_is_repeated() {
 #[test]
 fn a_backfill_that_overtakes_a_parked_event_is_repeated_if_the_slot_is_lost() {
     let poison = Write(Orders, 1, Poison);
+    // The index wraps around, so `Delete(2)` deletes the only row, that of the poison event.
     let delete_row = [poison, Publish(Tenant), Run, Delete(2)];
     let park_unconfirmed = [Stop, Wait(10), Write(Tenant, 0, Poison), RunStore];
     let gap = [Unpublish(Orders), Publish(Orders), poison, Run];
     let backfill = [Wait(11000), Unpublish(Orders), Run, Publish(Orders)];
+    // `Delete(1)` skips the row of `Tenant`, and deletes the second poison row of `Orders`.
     let lose_slot = [Delete(1), Write(Orders, 1, Event), Failover(5, false)];
     replay(&[&delete_row[..], &park_unconfirmed, &gap, &backfill, &lose_slot].concat());
 }

@@ -64,8 +64,8 @@ impl Init<'_> {
 
         // `effective_state` has the current format, whichever release wrote the state.
         let known_state = stored.effective_state(&catalog, Some(source));
-        // A new table that matches a registered pattern needs no choice, because all of its rows
-        // are sent.
+        // A new table that matches a registered pattern needs no choice about its existing rows,
+        // because all of them are sent.
         let added = catalog.tables.values().filter(|table| {
             known_state.entry(table.oid).is_none() && !known_state.registry.matches(&table.name)
         });
@@ -153,7 +153,7 @@ impl Init<'_> {
         lines
     }
 
-    /// Removes the tables and row filters that are no longer configured from `state`.
+    /// Removes from `state` the tables and row filters that are no longer configured.
     fn prune(&mut self, state: &mut State, catalog: &Catalog) -> Result<(), Failure> {
         let registry = state.registry_mut();
         // The caller adds the configured names and patterns again.
@@ -333,6 +333,7 @@ impl Init<'_> {
         // `write_state` has already saved the state, so only the COMMIT remains.
         transaction.commit_without_saving().await?;
 
+        // It is unknown which rows an existing slot still holds, so that case has its own notice.
         if matches!(start, StartingPoint::ExistingSlot { .. }) && !existing.should_backfill {
             let Context { config, session, .. } = self.context;
             let catalog = self.context.catalog().await?;

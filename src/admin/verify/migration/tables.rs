@@ -38,7 +38,8 @@ pub(super) struct OutboxTables<'a> {
 
 impl<'a> OutboxTables<'a> {
     /// Describes the configured outbox tables. Fails if a table cannot be read or lacks a
-    /// configured column. `topic` is the value of `--topic`.
+    /// configured column. `topic` is the value of `--topic`: a table under a column hold is no
+    /// error if no route can send its events there.
     pub(super) async fn read(
         session: &'a SqlSession,
         config: &Config<PostgresConfig>,

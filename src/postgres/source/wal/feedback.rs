@@ -3,8 +3,8 @@
 //!
 //! A walsender can be silent for minutes while it decodes changes that are not published, so a lack
 //! of data proves nothing. The connection times out only if a requested reply does not arrive. Only
-//! the timer requests replies, never the answer to a keepalive, because the two sides would then
-//! answer each other forever.
+//! the periodic reports request a reply. A report that answers a keepalive never does, because the
+//! two sides would then answer each other forever.
 //!
 //! A walsender cannot reply while it works through spill files, and after a reconnect it would
 //! start that work again. The timeout therefore restarts whenever an SQL query shows that the

@@ -40,8 +40,8 @@ pub struct Registry {
     /// their receipts have expired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<u32, String>,
-    /// Whether the relay is configured or a trial, and its sinks. It is `None` if an earlier
-    /// release wrote the registry last.
+    /// Whether the relay runs from a configuration file or is a trial, and which sinks it has. It
+    /// is `None` if an earlier release wrote the registry last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
 }
@@ -209,8 +209,8 @@ pub struct InheritedProgress {
     pub progress: Progress,
 }
 
-/// The kind of read that removes a pin. If a table is pinned for several reasons, the latest
-/// variant in this order applies.
+/// The kind of read that removes a pin. If a table is pinned for several reasons, the variant that
+/// is declared last among them applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Repair {
@@ -312,6 +312,7 @@ impl TableEntry {
             filter_columns: table.filter_columns(),
             key: table.valid_shard_key().cloned(),
             mark: None,
+            // Zero says that the table's unread rows can be of any age.
             caught_up_xid: Some(0),
             unmarked: Vec::new(),
             recoveries: None,

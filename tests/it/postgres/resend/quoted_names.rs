@@ -85,7 +85,7 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
 /// payload.
 fn assert_matches_original(record: &Record, originals: &[Record]) -> String {
     let text = record.text().to_owned();
-    let original = originals.iter().find(|it| it.text() == text).expect("a first record");
+    let original = originals.iter().find(|it| it.text() == text).expect("no such original");
     let other_headers = record.headers.iter().filter(|(name, _)| name != RESENT_HEADER);
     assert!(
         other_headers.eq(&original.headers) && record.header(RESENT_HEADER).is_some(),

@@ -50,6 +50,7 @@ async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     let generated_id: uuid::Uuid = field_values("id")[2].as_str().unwrap().parse().unwrap();
     assert_eq!(generated_id.get_version_num(), 7);
     relay.wait_for_log(&["WARN", "non-transactional"]).await;
+    // The ignored messages must not hold the slot back.
     database.wait_confirmed(database.wal_end().await).await;
 }
 
@@ -96,12 +97,12 @@ async fn logical_messages_need_no_table(server: Server) {
     // with them. Event 2, which is the fourth message overall, must therefore wait until both
     // are skipped.
     emit(&database, TRANSACTIONAL, "outbox", &event(2)).await;
-    wait_until("the next to be read", async || {
+    wait_until("event 2 to be read", async || {
         let received = relay.metric("pgoutbox_events_received_total", /* labels */ &[]).await?;
         (received >= 4.0).then_some(())
     })
     .await;
-    assert_eq!(relay.printed().len(), 1, "it may be of the same aggregate as one that waits");
+    assert_eq!(relay.printed().len(), 1, "event 2 has overtaken the poison messages");
 
     // `parked list` also shows halted events. Only the poison events have a `reason`, unlike an
     // event that waits behind them.

@@ -39,6 +39,7 @@ async fn polled_rows_are_marked_only_once_they_are_parked(server: Server) {
     wait_until("the mark", async || sql.value(find_marked).await).await;
     fixture.assert_wait_names_pause();
 
+    // The event is parked now, so it must be delivered even without its row.
     sql.run("DELETE FROM outbox").await;
     fixture.assert_delivered_only_after_resume(&[1]).await;
 }
@@ -63,6 +64,7 @@ async fn wait_and_resend_finish_after_the_paused_events(server: Server) {
     assert!(wait.wait_exit().await.success(), "{}", wait.whole_log());
     wait_until("the resent events", async || (fixture.billing.requests().len() >= 4).then_some(()))
         .await;
+    // The parked event 2 arrives first, and then the resend repeats both events.
     assert_eq!(received_numbers(&fixture.billing), [1, 2, 1, 2]);
 }
 
@@ -81,7 +83,7 @@ async fn due_events_stay_cancellable_until_a_sink_is_resumed(server: Server) {
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.assert_wait_names_pause();
     let cancel = "DELETE FROM pgoutbox.scheduled_outbox WHERE payload->>'n' = '1' RETURNING 1";
-    assert!(sql.value(cancel).await.is_some(), "the event has already moved");
+    assert!(sql.value(cancel).await.is_some(), "event 1 has left the schedule during the pause");
 
     fixture.run("pgoutbox resume --sink shipping");
     fixture.database.wait_parked([2]).await;
@@ -105,6 +107,7 @@ async fn with_every_sink_paused_the_disk_alert_fires_and_the_wal_budget_parks(se
     fixture.run("pgoutbox pause");
     database.insert("invoice", "a", 1).await;
     database.insert("invoice", "a", 2).await;
+    // For the WAL budget, a pause counts as an outage. Nothing is parked within the budget.
     relay.wait_status("the outage", |it| it["wal_budget"]["state"] == "waiting").await;
     assert!(database.parked_numbers("parked").await.is_empty());
 

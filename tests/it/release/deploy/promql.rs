@@ -95,7 +95,7 @@ fn grouping_problems(expression: &str, families: &[Family]) -> Vec<String> {
     for group in GROUPING.captures_iter(expression) {
         let names = group[1].split(',').map(str::trim).filter(|name| !name.is_empty());
         let unknown = names.filter(|name| !known.contains(*name));
-        problems.extend(unknown.map(|name| format!("groups by `{name}`, which nothing has")));
+        problems.extend(unknown.map(|name| format!("no metric has the label `{name}`")));
     }
     problems
 }
@@ -114,7 +114,7 @@ fn rate_problems(expression: &str, families: &[Family]) -> Vec<String> {
         let needs_rate = !is_gauge;
         let has_rate = rate_arguments.contains(sample);
         if has_rate != needs_rate {
-            problems.push(format!("`{sample}` and `rate` do not fit"));
+            problems.push(format!("`{sample}` must be in a `rate` if and only if it is no gauge"));
         }
     }
     problems

@@ -33,7 +33,7 @@ pub(super) struct Case {
     #[serde(default)]
     pub(super) tables: Vec<String>,
     /// The SQL statements that write the rows, each in its own transaction. The last one must
-    /// produce a record.
+    /// produce a record, by which the tests can tell that Debezium has finished.
     pub(super) rows: Vec<String>,
     #[serde(default)]
     differences: Vec<Difference>,
@@ -177,7 +177,7 @@ impl Case {
         for (id, (expected, actual)) in records_by_id {
             if expected != actual {
                 mismatches.push(format!(
-                    "{id} is\n{}not\n{}",
+                    "event {id} has the records\n{}instead of\n{}",
                     indented_json_lines(&actual),
                     indented_json_lines(&expected)
                 ));
@@ -187,7 +187,7 @@ impl Case {
         let order =
             |records: &[NormalizedRecord]| records.iter().map(|sent| sent.id).collect::<Vec<_>>();
         if mismatches.is_empty() && order(&expected) != order(&actual.records) {
-            mismatches.push(format!("in order {:?}", order(&actual.records)));
+            mismatches.push(format!("the order is wrong: {:?}", order(&actual.records)));
         }
         // pgoutbox may fail only in a case in which Debezium failed too.
         if recorded.failure.is_none()
@@ -227,7 +227,7 @@ impl Case {
     pub(super) fn load_recording(&self) -> Outcome {
         let file = self.recording_path();
         let text = fs::read_to_string(&file)
-            .unwrap_or_else(|error| panic!("{}: {error}: make parity", file.display()));
+            .unwrap_or_else(|error| panic!("{}: {error}; run `make parity`", file.display()));
         let mut outcome = Outcome::default();
         for line in text.lines() {
             let line: Value = serde_json::from_str(line).unwrap();

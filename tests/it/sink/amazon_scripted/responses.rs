@@ -38,6 +38,7 @@ async fn throttled_and_failed_calls_are_repeated() {
 async fn only_the_failed_and_missing_entries_of_a_batch_are_repeated() {
     for service in [Service::Sqs, Service::Sns] {
         let (server, outbox) = set_up(service).await;
+        // These events, by number, get this result at their first attempt, and are accepted later.
         let mut first_results = BTreeMap::from([
             (3, EntryResult::InternalError),
             (17, EntryResult::Missing),
@@ -105,7 +106,8 @@ fn assert_backlog_delivered_once(server: &ScriptedServer) {
 
     let batches = server.batches();
     let largest_batch = batches.iter().map(|batch| batch.entries.len()).max().unwrap();
-    assert!((2..=10).contains(&largest_batch), "{largest_batch}");
+    // The sink must have batched events, and both services allow ten entries per batch.
+    assert!((2..=10).contains(&largest_batch), "the largest batch has {largest_batch} entries");
 
     let mut deduplication_ids = BTreeSet::new();
     for batch in &batches {
@@ -113,5 +115,5 @@ fn assert_backlog_delivered_once(server: &ScriptedServer) {
         assert_eq!(groups.len(), batch.entries.len(), "a batch repeats a key");
         deduplication_ids.extend(batch.entries.iter().map(|entry| &entry.deduplication_id));
     }
-    assert_eq!(deduplication_ids.len(), numbers.len());
+    assert_eq!(deduplication_ids.len(), numbers.len(), "not one deduplication ID per event");
 }

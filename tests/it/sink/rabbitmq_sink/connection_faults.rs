@@ -35,7 +35,7 @@ pub(super) async fn assert_all_in_order(
             *next += key_count;
         }
     }
-    assert!(next.iter().all(|next| *next >= count), "missing from {next:?}");
+    assert!(next.iter().all(|next| *next >= count), "events are missing; next by key: {next:?}");
 }
 
 async fn closed_connections_lose_nothing(version: RabbitVersion) {
@@ -50,7 +50,7 @@ async fn closed_connections_lose_nothing(version: RabbitVersion) {
         pushed += 2000;
         // Close the connection in the middle of the round, once more than 500 of its 2,000 events
         // are settled.
-        driver.run_until("some", |driver| driver.unsettled_count() < 1500).await;
+        driver.run_until("500 settled events", |driver| driver.unsettled_count() < 1500).await;
         rabbit.close_connections();
         driver.run_until("a reset", |driver| driver.resets >= round).await;
         assert!(driver.is_connected());
