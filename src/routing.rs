@@ -12,7 +12,8 @@
 //!
 //! - A *template* is text with placeholders, such as `orders.${tenant}`. A placeholder can have
 //!   *filters*, which transform its value, as in `${tenant|lower}`. A setting that names a column
-//!   is stored as the template `${column}`, whose first part is its only part.
+//!   is stored as the template `${column}`, so code that reads such a setting takes only the
+//!   template's first part.
 //! - A route's *target* is its templates for the destination and the message key. A route without a
 //!   target drops its events.
 //! - A *converter* encodes a part of a message as Kafka Connect's class of that name would, such as
@@ -27,7 +28,7 @@
 //! added.
 //!
 //! ```text
-//!  RouteConfig ── bind, once for each table layout ──▶ Route
+//!  RouteConfig ── bind, once for each shape ─────────▶ Route
 //!                                                        │ one pass over the row
 //!                          OutboxEvent ──────────────────▼──▶ RoutedEvent
 //! ```

@@ -37,6 +37,7 @@ async fn compare_with_streaming(
     let mut streamed = Runs::empty();
     let mut backfilled = Runs::empty();
     for _ in 0..bench.runs {
+        // The reference is measured only with the current build, and the backfill with each build.
         streamed
             .current_build
             .push(drain::run_relay(bench, workload, &settings, RowSource::Slot).await);

@@ -271,8 +271,8 @@ impl ReshardPlan<'_> {
         for source in self.shard_sources(shard_count) {
             let slot_name_override = None;
             let shard = RelayToDrop::find(&self.session, &source, slot_name_override).await?;
-            // A publication is kept if pgoutbox did not create it, or if another client may read
-            // it.
+            // There is no step if the publication does not exist. The step is `Keep` if pgoutbox
+            // did not create the publication, or if another client may read it.
             let Some(step) = shard.publication_step(&self.session).await? else { continue };
             // A shard that still has stored state needs its publication.
             if shard.has_stored_state {

@@ -3,7 +3,7 @@
 //! retention deletes rows.
 //!
 //! The audit lists the table, and examines every bucket whose head is *misplaced*, that is, not
-//! where the layout puts it. It stores the buckets that have unread rows in the state of shard 0.
+//! where the layout puts it. The buckets that have unread rows are recorded in shard 0's state.
 //!
 //! [`rows`] finds the unread rows of one bucket. Its [`settle`] records that an operator has resent
 //! such rows or accepted their loss, so that later audits ignore them.
@@ -56,7 +56,9 @@ pub enum AuditMode {
 struct Audit<'a> {
     connected: &'a GroupConnection,
     mode: AuditMode,
+    /// The stored state that shows which rows the group has read.
     records: GroupRecords<'a>,
+    /// The examined buckets that have unread rows.
     found: BTreeMap<StrayBucket, UnreadRows>,
 }
 
@@ -225,8 +227,8 @@ impl<'a> Audit<'a> {
     }
 }
 
-/// Returns whether the row belongs to a configured topic, but is not where the relay would look for
-/// it.
+/// Returns whether the row `head` is misplaced: it belongs to a configured topic, but is not where
+/// the relay would look for it.
 fn is_stray(config: &CassandraConfig, head: &BucketHead) -> bool {
     if !config.topics.contains(&head.topic) {
         return false;

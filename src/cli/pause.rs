@@ -1,8 +1,8 @@
 //! Implements `pgoutbox pause` and `pgoutbox resume`.
 //!
 //! `admin::pause` stores the change in the database, and waits for the relays. Their HTTP endpoints
-//! are optional here. They serve only to estimate when parking fills, to count the events in doubt,
-//! and to explain a timeout.
+//! are optional here. They serve only to estimate when the parking table will be full, to count the
+//! events in doubt, and to explain a timeout.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -153,7 +153,7 @@ async fn confirm(
     }
 }
 
-/// Explains why the relay `slot` has not confirmed the change within `limit`.
+/// Explains why the relay with this `slot` has not confirmed the change within `limit`.
 fn timeout_failure(slot: &str, limit: Duration, statuses: &[StatusSnapshot]) -> Failure {
     let mut paused_sinks = statuses.iter().flat_map(|status| &status.relay.paused);
     let cause = match paused_sinks.find(|paused| !paused.is_drained) {
@@ -177,7 +177,8 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
 }
 
 /// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command
-/// does not wait for such a relay, whose status therefore has no count of the events in doubt.
+/// does not wait until such a relay has read the pause, so that relay's status has no count of the
+/// sink's events in doubt.
 fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
     let has_lost_session = relay.reconnects > 0
         && matches!(relay.state, State::Starting { .. } | State::Halted { .. });
@@ -200,9 +201,11 @@ fn seconds_until_parking_fills(status: &StatusSnapshot) -> Option<f64> {
     let relay = &status.relay;
     let paused_sinks = relay.sinks.iter().filter(|sink| relay.is_paused(&sink.name));
     let delivered: u64 = paused_sinks.map(|sink| sink.delivered).sum();
+    // If every sink is paused, the events normally wait in the WAL instead of being parked.
     if delivered == 0 || relay.parked.max_events == 0 || relay.is_every_sink_paused() {
         return None;
     }
+    // `parked.settled` counts the dead events, which take up room too.
     let room = relay.parked.max_events.saturating_sub(relay.parked.events + relay.parked.settled);
     Some(status.uptime_seconds * room as f64 / delivered as f64)
 }
@@ -229,6 +232,7 @@ mod tests {
 
     #[test]
     fn only_a_relay_that_has_lost_its_session_can_miss_a_pause() {
+        // The default state is `Starting`, which means a lost session only after a reconnect.
         let mut relay = RelayStatus::default();
         assert!(!has_missed_pause(&relay, "billing"));
         relay.reconnects = 1;

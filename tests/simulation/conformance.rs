@@ -4,14 +4,14 @@
 //!
 //! A *queue* is the parked events of one ordering key and sink. Events are identified by a number,
 //! which is both their ID and their commit LSN. `store.open` starts a new session whose stream
-//! begins at the given LSN. `StoreJob::Remove` takes the places to remove from their queues, and
-//! those of them that stay stored as dead letters.
+//! begins at the given LSN. `StoreJob::Remove` takes two lists: the places of the events to remove
+//! from their queues, and those of these events that stay stored as dead letters.
 //!
-//! `subjects` defines the stores under test, except for Cassandra's.
+//! The submodule `subjects` defines the stores under test, except for Cassandra's.
 //!
-//! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the
-//! events that were not stored. A refusal's `letter` is set while a dead letter has yet to reach
-//! its dead-letter destination.
+//! A [`Refusal`] is the history of an event's failed deliveries. Its `letter` is set while a dead
+//! letter has yet to reach its dead-letter destination. The answer to `StoreJob::Park` lists the
+//! events that could not be stored in `ParkOutcome::missing`.
 //!
 //! `store.call` runs a job and returns its answer, whereas `store.submit` only queues it. `skip`
 //! and `retry` build an operator's requests for the given IDs. These helpers are used throughout:
@@ -148,7 +148,8 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnde
     park(store, [1, 2, 3].map(|id| event(id, 0))).await;
     let before = content(store).await.barrier;
     // Event 1 is delivered, and event 2 becomes a dead letter. The answer counts only the delivered
-    // event, whereas the totals count the two that stay stored.
+    // event, whereas the totals count events 2 and 3, which stay stored. The job is repeated to
+    // show that it is idempotent.
     for _ in 0..2 {
         let answer = store
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
@@ -260,6 +261,7 @@ async fn a_superseded_session_cannot_write(store: &mut impl StoreUnderTest) {
         let answer = store.call(job).await;
         assert!(matches!(answer, StoreAnswer::Fenced(_)), "{answer:?}");
     }
+    // A new session finds that none of these writes has taken effect.
     let found = store.open(0).await;
     assert_eq!(queues(&found), [(1, 1)]);
     assert!(found.queues[0].refusal.is_none());

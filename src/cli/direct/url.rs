@@ -20,8 +20,8 @@ pub(super) struct RedactedUrl {
 }
 
 impl RedactedUrl {
-    /// Takes a `url` from which the `password` is already removed. If it had none, this reads the
-    /// environment variable `variable`.
+    /// Takes a `url` from which the `password` is already removed. If `password` is `None`, it is
+    /// read from the environment variable `variable`.
     pub(super) fn new(url: String, password: Option<&Secret>, variable: &'static str) -> Self {
         let from_environment =
             || env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::new);

@@ -12,8 +12,8 @@
 //!   in its source's stream.
 //! - The job's *cursor* is the key and place from which it resumes. Its *layout* describes the
 //!   table and routes that the cursor refers to.
-//! - The *open range* consists of the keys from the cursor to `progress.started`, which may have
-//!   been partly sent.
+//! - The *open range* consists of the keys that may have been partly sent. It reaches from the
+//!   cursor to the key in the job's `progress.started`.
 //! - *Live* events are those that the relay delivers normally during the resend.
 //! - An *earlier release* is an older version of pgoutbox that has run the job. Such a release does
 //!   not maintain the layout, and may have sent keys beyond `started`. The layout is then absent or

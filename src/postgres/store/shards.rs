@@ -6,7 +6,7 @@
 //! All shards must agree on their number, which the configuration and the state call `of`, and on
 //! each table's *shard key*: the column and hash function that assign a row to a shard.
 //!
-//! A state's `membership` names its set and that set's count.
+//! A shard's stored state has a `membership`, with the name of its set and the number of shards.
 
 mod transition;
 mod handover;
@@ -73,6 +73,7 @@ pub async fn verify_member(
     source: &PostgresConfig,
 ) -> Result<Members, Failure> {
     let members = verify(session, source).await?;
+    // `slot` is `None` for a temporary slot, with which a relay stores no state.
     let needs_state = source.sharding.has_multiple_shards() && source.slot.is_some();
     if needs_state && members.get(source.sharding.own_shard).is_none() {
         return Err(missing_state_failure(source));
@@ -88,8 +89,8 @@ pub async fn verify_count(
 ) -> Result<Members, Failure> {
     let Some(set) = &source.sharding.set_name else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
-        // The role may not read the stored state. The caller's own read of it will fail too, and
-        // reports that with a fix.
+        // The database role lacks the privilege to read the stored state. The caller's own read of
+        // that state will fail too, and reports that with a fix.
         Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Members::default(),
         members => members?,
     };

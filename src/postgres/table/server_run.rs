@@ -48,8 +48,8 @@ impl ServerRun {
         }
     }
 
-    /// Evaluates the SQL `expression`, whose text differs between runs, and returns the run that
-    /// its current value identifies.
+    /// Evaluates the SQL `expression`, which returns a different string in each run, and returns
+    /// the run that its current value identifies.
     async fn identify_by(session: &SqlSession, expression: &str) -> Result<Self, Failure> {
         let row = session.query_one(ERROR_CONTEXT, &format!("SELECT {expression}"), &[]).await?;
         Ok(Self::new(expression, row.get(0)))

@@ -59,8 +59,8 @@ pub struct ActivityEntry {
     pub at: Timestamp,
     pub tone: Tone,
     pub text: String,
-    /// If `text` ends with a cause, this is the part before it. The web UI shows only this part
-    /// while it lists that cause as a current problem.
+    /// If `text` ends with a cause, this is the part before it. While the web UI lists that
+    /// cause as a current problem, it shows this part in place of `text`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brief: Option<String>,
 }

@@ -21,8 +21,8 @@ pub(super) struct MeteredJson;
 pub(super) struct StepBudget {
     /// The remaining steps, or `None` once the budget is exceeded.
     remaining_steps: Cell<Option<usize>>,
-    /// The extra cost of iterating over an object's member, which pays for matching its name
-    /// against patterns.
+    /// Iterating over an object costs this many extra steps for each byte of a member's name. They
+    /// pay for matching the name against patterns.
     steps_per_name_byte: usize,
 }
 

@@ -33,15 +33,16 @@ pub(super) enum PublishProbeResult {
     CreationFailed(Failure),
 }
 
-/// Probes the destination of `message`, which has failed `failed_probes` times before. Returns
-/// `Probed` with the result, or `ConnectionLost` if the fault lies with the connection, so that the
-/// destination is not blamed.
+/// Probes the destination of `message`. `failed_probes` counts that destination's earlier failures.
+/// Returns `Probed` with the result, or `ConnectionLost` if the fault lies with the connection, so
+/// that the destination is not blamed.
 pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
     message: AmqpMessage,
     failed_probes: u32,
 ) -> BrokerEvent {
-    // The secret is read first, because an expired one may be renewed while the probe runs.
+    // If access is denied, the connection's password or token is examined below. It is read first,
+    // because an expired one may be renewed while the probe runs.
     let secret = broker.credentials.current_secret();
     let mut result = publish_on_new_channel(&broker, message, failed_probes).await;
     let (PublishProbeResult::ExchangeRejects(failure)

@@ -1,5 +1,6 @@
 //! Computes the ID by which a receiver recognizes a redelivered event. The request driver sends it
-//! with each event. It stays the same across retries and restarts, and differs between messages.
+//! with each event. The ID stays the same across retries and restarts, and differs between
+//! messages.
 
 use std::borrow::Cow;
 

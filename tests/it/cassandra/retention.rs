@@ -1,6 +1,7 @@
 //! Tests that `clean` and `drop` on Cassandra never lose a row that a consumer group still needs.
 //!
-//! By default, the last sweep takes place after an hour, so it never runs during a test.
+//! With the fixture's settings, the last sweep takes place after an hour, so it never runs during a
+//! test. `clean` keeps a row until that sweep, so a test sets `sweeps` to `1s` to allow a deletion.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
@@ -85,6 +86,7 @@ async fn rows_stay_until_every_group_has_consumed_them() {
 async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     let mut fixture = Fixture::new().await;
     let last = fixture.insert(1, 0).await;
+    // Leave out the fixture's early sweep, which would find the late rows.
     let settings = fixture.settings_with_source_option("sweeps", "1h");
     consume(&fixture, &settings, "billing", &last).await;
     // This row is late, because the relay has already read past its offset.
@@ -104,6 +106,8 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     let mut relay = Relay::streaming(&sabotaged).await;
     let (_exit_code, output) = exit_code_and_output(&settings, "clean --keep 7m");
     assert_contains_all(&output, &["whose sweeps have missed them"]);
+    // Wait until the relay has read up to the present. This row is not inserted, and only supplies
+    // the offset to wait for.
     let row_at_current_time = OutboxRow::new(0, 0);
     fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
@@ -120,6 +124,7 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     let mut relay = Relay::streaming(&settings).await;
     fixture.assert_delivered(&[1, 3, 2]);
     relay.terminate().await;
+    // This relay runs the last sweep, for which `clean` waits.
     let _relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1s")).await;
     wait_until("the rows to be deleted", async || {
         exit_code_and_output(&settings, "clean --keep 7m");
@@ -161,6 +166,8 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 600)).await;
     let mut relay = Relay::streaming(&settings).await;
     fixture.assert_delivered(&[1, 2]);
+    // Wait until the relay has read up to the present. This row is not inserted, and only supplies
+    // the offset to wait for.
     let row_at_current_time = OutboxRow::new(0, 0);
     fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;

@@ -43,7 +43,8 @@ on_every_sink!(
     a_rejected_event_parks_only_its_key_and_commands_work
 );
 
-// The other tests compare the order of different keys, which only a single partition keeps.
+// Only this test also runs on several partitions. The others compare the order of different keys,
+// which only a single partition keeps.
 mod on_several_partitions {
     #[tokio::test(flavor = "multi_thread")]
     async fn nothing_is_lost_or_reordered_by_outages_and_crashes() {
@@ -104,7 +105,7 @@ async fn kafka() -> Setup {
     kafka_with(/* partitions */ 1, /* merge_requests */ true).await
 }
 
-/// Only the requests of different partitions can be merged.
+/// Sets up a topic on which requests are really merged, which needs more than one partition.
 async fn kafka_with_several_partitions() -> Setup {
     kafka_with(/* partitions */ 6, /* merge_requests */ true).await
 }
@@ -285,6 +286,7 @@ async fn a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_
             json!([{"match": {"aggregate_type": "healthy"}, "sink": "healthy"}, route]),
         );
     if matches!(receiver, Receiver::RabbitMq { .. }) {
+        // Notice the hanging broker sooner than with the default timeout.
         settings = settings.with("sinks.out.rabbitmq.confirm_timeout", "10s");
     }
 

@@ -7,7 +7,8 @@ use crate::common::log;
 use crate::common::process::Process;
 
 impl Process {
-    /// Waits for the process to exit, for as long as it keeps using CPU time.
+    /// Waits for the process to exit. The wait times out only once the process stops using CPU
+    /// time.
     pub(crate) async fn wait(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
         wait_while_progressing(&what, async || self.exit_status().ok_or(self.cpu_seconds())).await

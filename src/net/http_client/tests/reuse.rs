@@ -17,15 +17,18 @@ use crate::net::tls::server_config;
 #[tokio::test]
 async fn a_connection_is_reused_until_a_certificate_file_changes() {
     let (mut peer, ca_file) = start_server().await;
+    // One file has both the client's certificate and its key.
     let identity = NamedTempFile::new().unwrap();
     write_new_certificate_and_key(&identity);
     peer.tls.identity = Some((identity.path().to_owned(), identity.path().to_owned()));
     assert_eq!(connection_of_get(&peer, "/a").await, "1");
     assert_eq!(connection_of_get(&peer, "/b").await, "1");
 
+    // A new client certificate causes a new connection.
     write_new_certificate_and_key(&identity);
     assert_ne!(connection_of_get(&peer, "/a").await, "1");
 
+    // So does a new CA file, with which the client no longer trusts the server.
     write_new_certificate_and_key(&ca_file);
     assert!(matches!(peer.get("/a").await, Err(HttpError::Tls(_))));
 }
@@ -40,6 +43,7 @@ async fn a_request_is_repeated_if_the_server_closes_the_reused_connection() {
 #[tokio::test]
 async fn a_command_that_must_not_be_repeated_gets_a_new_connection() {
     let (peer, _ca_file) = start_server().await;
+    // A POST to a relay is such a command.
     for expected in ["1", "2"] {
         let response = peer.post_json("/", "".into()).await.unwrap();
         assert_eq!(response.headers()["x-connection"], expected);

@@ -57,8 +57,8 @@ const INVENTORY_LIMITS: PageLimits =
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl SurveyRequest {
-    /// Measures the target. It uses one statement, so that the range includes every row that the
-    /// snapshot sees.
+    /// Measures the backfill's target. One statement reads both the snapshot and the range, so that
+    /// the range includes every unprocessed row that the snapshot sees.
     pub(super) async fn measure_target(
         &self,
         session: &SqlSession,
@@ -77,8 +77,9 @@ impl SurveyRequest {
         );
 
         let name = table.name.sql();
-        // This test makes the statement fail if a column that the condition uses has been renamed
-        // since the table was described. The name could otherwise refer to another column.
+        // This SQL expression makes the statement fail if a column in `unprocessed_condition` has
+        // been renamed since the table was described. The name could otherwise refer to another
+        // column.
         let has_same_names = table.require_names_sql(&self.unprocessed_condition);
         // If keys are repeated, the range extends to the table's last row, whether or not that is
         // processed.

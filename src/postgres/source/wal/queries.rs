@@ -79,6 +79,8 @@ impl Queries {
                 }
                 Response::Snapshot(snapshot)
             }
+            // The response is a new catalog, or `None` if `current` is up to date. `known` has the
+            // OIDs of the tables that the relay has on record, which may have been renamed.
             Query::Catalog { current, known } => {
                 if current.is_stale(session, source).await? {
                     Response::Catalog(Some(Catalog::read(session, source, known).await?))
@@ -86,6 +88,7 @@ impl Queries {
                     Response::Catalog(None)
                 }
             }
+            // `sync` runs the surveys of exactly these tables, and returns the outcomes so far.
             Query::Survey { state, tables } => {
                 let (_, surveys) = owned?;
                 Response::Surveys(surveys.sync(&state, tables))

@@ -46,6 +46,7 @@ impl State {
         });
 
         for table in catalog.tables.values() {
+            // A table has a fingerprint only while the publication covers it.
             let is_published = table.fingerprint.is_some();
             let next_wait = match self.grant_wait(table) {
                 Some(GrantWait::Undecided) if is_published => {
@@ -102,6 +103,7 @@ mod tests {
             std::sync::Arc::make_mut(table).fingerprint = Some("published".to_owned());
         }
 
+        // Table 2 never gets its grant, so it waits until `MAX_GRANT_WAIT_MICROS` have passed.
         let mut state = State::default();
         for (seconds, waits) in [(0, true), (89, true), (90, false), (91, false)] {
             state.reconcile(source, &catalog);

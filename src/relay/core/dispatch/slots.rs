@@ -94,6 +94,7 @@ pub(super) struct RequestSlots {
     /// Until this time, the slot of a sink that has only one is not given to risky requests.
     reserved_until: Option<Instant>,
     overload: Option<OverloadPeriod>,
+    /// See [`Self::next_due()`].
     next_due: Option<Instant>,
 }
 
@@ -141,6 +142,7 @@ struct DestinationSlots {
 #[derive(Debug, Default)]
 struct SlotQueue {
     queued: VecDeque<DeliveryId>,
+    /// The number of requests in flight that came from this queue. A batch counts once.
     in_flight: usize,
 }
 
@@ -304,8 +306,8 @@ impl RequestSlots {
         self.destinations.values_mut().for_each(|it| it.limit.reset());
     }
 
-    /// The earliest end of a limit's delay, such as a `Retry-After`, that a delivery waits for. It
-    /// is `None` if deliveries wait only for a free slot.
+    /// The earliest time at which a delay ends that keeps a delivery waiting, such as a
+    /// `Retry-After`. It is `None` if deliveries wait only for a free slot.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.next_due
     }

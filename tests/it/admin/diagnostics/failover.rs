@@ -10,6 +10,7 @@ use crate::support::postgres_client;
 /// This test needs the newest server, because failover slots were added in PostgreSQL 17.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slot_that_a_promotion_would_lose_is_found() {
+    // Without this limit, `check` would have another warning.
     let settings = [("max_slot_wal_keep_size", "10GB")];
     let postgres = PrivatePostgres::start(Server::Newest, &settings).await;
     let cluster = postgres.cluster();
@@ -40,6 +41,7 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
         healthy.database.sql().run(&statement).await;
     }
     wait_for_clean_check(&healthy.settings).await;
+    // The standby must keep running until the last check has passed.
     drop(standby);
 }
 

@@ -17,6 +17,7 @@ on_postgres!(
 async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
     for table in TABLES {
         let database = Database::create(server, "a08").await;
+        // The short interval makes an idle relay store its progress sooner.
         let settings = stdout_settings(&database).with("monitor.interval", "100ms");
         let sql = database.sql();
         sql.run(table.create).await;
@@ -31,7 +32,7 @@ async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
         let has_stored_progress = format!(
             "SELECT published_at > '{began}' FROM pgoutbox.relay WHERE slot = current_database()"
         );
-        wait_until("the rows to be marked as processed", async || {
+        wait_until("the rows to be recorded as processed", async || {
             // This writes WAL, so that the relay has a new position to confirm.
             sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
             (sql.value(&has_stored_progress).await.as_deref() == Some("t")).then_some(())
@@ -173,13 +174,14 @@ async fn a_lost_slot_is_named_with_its_recovery(server: Server) {
 /// happens.
 async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let database = Database::create(server, "deleted").await;
+    // The short interval makes an idle relay store its progress sooner.
     let settings = stdout_settings(&database).with("monitor.interval", "100ms");
     init(&database, &settings, &["--create-table"]).await;
     let words = "rows that are deleted immediately cannot be backfilled";
     let is_warned =
         async || check(&settings).await.findings("warning").iter().any(|it| it.contains(words));
     let mut relay = Relay::streaming(&settings).await;
-    assert!(!is_warned().await, "nothing was sent yet");
+    assert!(!is_warned().await, "`check` warns before any row was sent");
 
     let sql = database.sql();
     DEFAULT_TABLE.insert(sql, 1..=1).await;
@@ -193,7 +195,7 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
         (sql.value(has_stored_progress).await.as_deref() == Some("t")).then_some(())
     })
     .await;
-    assert!(!is_warned().await, "it is still there");
+    assert!(!is_warned().await, "`check` warns although the row was not deleted");
 
     sql.run("DELETE FROM outbox").await;
     // The stored snapshot may predate the event. In that case, `check` warns only after the relay

@@ -42,8 +42,8 @@ async fn a_skipped_event_stays_skipped_when_the_xid_column_is_replaced(
     let relay = park_second_event(&mut fixture).await;
     run_parked_ok(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
 
-    // Event 3 follows the backfill. It has another key, so that it arrives even if event 2 is
-    // parked again.
+    // Event 3 is delivered after the backfill, and so shows when that has ended. It has another
+    // key, so that it arrives even if event 2 is parked again.
     let other_key = insert_event_sql("outbox", 3).replace("'a'", "'b'");
     fixture.run_sql(&[REPLACE_XID, &other_key].join(";")).await;
     expect_first_deliveries(&relay, &[1, 3]).await?;
@@ -69,7 +69,8 @@ async fn a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid(
     .await;
     relay.terminate().await;
 
-    // This relay has a route for event 2, which must be the last delivery apart from event 3.
+    // The next relay has a route for event 2. Event 3 only shows when the parked events have been
+    // delivered, and the last of those must be event 2.
     fixture.insert_event(3).await;
     let relay = fixture.start_relay().await;
     let mut delivered = wait_until("event 3", async || {

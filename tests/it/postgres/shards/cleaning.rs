@@ -34,6 +34,7 @@ async fn clean_waits_for_a_stopped_shard(server: Server) {
 
     let _shard_1 = set.start_shard(1);
     clean_until_empty(&fixture, &set).await;
+    // Both deleted rows must have reached Kafka. This fails unless two records arrive.
     Reader::new(&fixture.topics).read_count(2);
 }
 
@@ -56,6 +57,7 @@ async fn clean_deletes_nothing_until_init_restores_a_missing_state(server: Serve
     insert_expired_in_shard(&fixture, 0).await;
     insert_expired_in_shard(&fixture, 1).await;
     wait_shard_processed(&fixture, 0).await;
+    // Delete both rows of shard 1's stored state.
     let delete =
         format!("DELETE FROM pgoutbox.relay WHERE slot LIKE '{}%'", fixture.slot_name(1, 2));
     fixture.database.sql().run(&delete).await;
@@ -109,8 +111,8 @@ async fn insert_expired_in_shard(fixture: &Fixture, index: u16) {
 }
 
 /// Waits until the row of shard `index` of 2 counts as processed. The shard stores its progress as
-/// a snapshot in the JSON of the column `polled`. That snapshot must see the row's transaction,
-/// whose ID the fixture's outbox records in the column `xid`.
+/// a snapshot in the JSON of the column `polled`, which has that use in WAL mode too. The snapshot
+/// must see the row's transaction, whose ID the fixture's outbox records in the column `xid`.
 async fn wait_shard_processed(fixture: &Fixture, index: u16) {
     let query = format!(
         "SELECT 1 FROM outbox, pgoutbox.relay

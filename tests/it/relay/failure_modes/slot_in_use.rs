@@ -73,6 +73,7 @@ async fn a_standby_takes_over_from_a_dead_relay_behind_a_network_partition(serve
 /// therefore stop reporting ready, and explain how to end the wait.
 async fn a_standby_reports_a_silent_holder_as_blocking(server: Server) {
     let mut fixture = Fixture::new(server, "a06d").await;
+    // The server must not disconnect the silent holder during the test.
     fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "10m");
     // The relay's role, which is named after the database, needs `pg_monitor` to see when the
     // holder last sent a status update.
@@ -117,7 +118,7 @@ async fn a_relay_is_blocked_while_another_program_holds_its_slot(server: Server)
     let (http_status, reason) = relay.get("/readyz").await.unwrap();
     assert_eq!(http_status, 503);
     assert!(reason.contains(&holder_pid.to_string()), "{reason}");
-    assert_eq!(receiver.exit_status(), None, "the holder was ended");
+    assert_eq!(receiver.exit_status(), None, "the relay has terminated the holder");
 
     receiver.kill();
     relay.wait_state("streaming").await;
@@ -164,7 +165,7 @@ impl Fixture {
         assert_eq!(
             self.database.walsender().await.unwrap().pid,
             holder_pid,
-            "the holder was ended"
+            "another walsender has replaced the holder"
         );
         assert_eq!(self.slot_count().await, 1);
     }

@@ -49,11 +49,13 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
     stop_cleanly(relay).await;
 
-    // The first release advances the slot and updates the relay's row, but stores no progress. The
-    // current binary cannot tell whether these events were delivered, so it must backfill them.
+    // Imitate the first release, which advances the slot past some events and updates the relay's
+    // row, but stores no progress. The current binary cannot tell whether those events were
+    // delivered, so it must backfill them.
     let mut history = Deployment::workload(5).run(database).await;
     advance_slot(database).await;
     database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
+    // These later events are still in the slot.
     history.merge(Deployment::workload(5).run(database).await);
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
@@ -75,6 +77,7 @@ async fn a_newer_state_format_is_refused(server: Server) {
         };
         let before = state().await;
 
+        // Both the relay and `init` must fail, and leave the state and the slot unchanged.
         assert_eq!(Relay::start(settings).wait_exit().await.code(), Some(1));
         let init = Relay::command(settings, "init", &["--url", &database.admin_url()]);
         assert_eq!(init.status.code(), Some(1), "{init:?}");
