@@ -8,8 +8,8 @@
 //!   number and a bucket name. It holds one minute, or belongs to a fixed *pool* that is used for
 //!   all minutes. Minutes are counted from the Unix epoch.
 //! - A row's *offset* is a time-based UUID, which orders the rows of a bucket. An `Offset` sorts as
-//!   its UUID does in the column, and `OffsetOrder::convert` translates between the two in either
-//!   direction.
+//!   its UUID does in the column. `OffsetOrder::convert` turns the column's UUID into such an
+//!   `Offset`, and back.
 //! - The *layout* is the configured partition count and bucket names. A *stray* row does not follow
 //!   it, so the relay's regular reads miss it. A bucket with such a row is stray too. A stray row
 //!   is *unread* unless it is recorded as settled.
@@ -25,8 +25,8 @@
 //!   *registry* lists the groups.
 //! - A shard's *lease* is the row that names its active instance and stores its progress. It is in
 //!   the shard's `StatePartition`, a Cassandra partition of the *state table* `pgoutbox_state`.
-//! - The *lock table* belongs to the application. Its own consumers, and the relay that replaces
-//!   them, lock partitions and commit offsets there.
+//! - The *lock table* belongs to the application. The application's consumers, and the relay that
+//!   replaces them, lock partitions and commit offsets there.
 //! - A session sends rows to the relay in numbered batches, called *pages*. A page's number takes
 //!   the place of a commit LSN.
 //!

@@ -1,5 +1,5 @@
-//! Fuzzes the import of a Debezium connector's configuration. It must either fail, or produce valid YAML that does not
-//! contain the database password.
+//! Fuzzes the import of a Debezium connector's configuration. The import must either fail, or
+//! produce valid YAML that does not contain the database password.
 
 #![no_main]
 

@@ -123,8 +123,8 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
         None => system_roots("tls.ca_file")?,
     };
 
-    // An unreadable pinned certificate is ignored, because a command may run on another host than
-    // the relay, where the file is missing.
+    // The pinned certificate is that of the relay's own HTTP endpoint. It is ignored if unreadable,
+    // because a command may run on another host than the relay, where the file is missing.
     if let Some(path) = &files.pinned
         && let Ok(chain) = read_certificates("cert_file", path)
     {

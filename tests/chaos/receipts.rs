@@ -56,7 +56,7 @@ impl Walk<'_> {
         // the next search. Between two searches, it pauses for 10 s plus 100 times a search's
         // duration.
         let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
-        // An earlier release has no receipts.
+        // An earlier release that lacks the command `wait` has no receipts either.
         if waited.text.contains("unrecognized subcommand") {
             return Ok(false);
         }

@@ -115,8 +115,8 @@ impl Kafka {
     }
 }
 
-/// Starts a task that reads the topic from its first offset. Returns the shared record of its
-/// messages, and the task.
+/// Starts a task that reads the topic from its first offset. Returns the `Deliveries` in
+/// which the task collects the messages, and the task.
 fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
     config.set("group.id", TOPIC).set("enable.auto.commit", "false");
     let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;

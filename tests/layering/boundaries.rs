@@ -164,7 +164,8 @@ fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
 #[test]
 fn only_the_client_writes_timeouts_into_sql() {
     let rule = |source: &Source| {
-        // Apart from the client, these modules print SQL for the user to run.
+        // The client applies the timeouts itself. The other exempt modules print SQL for the user
+        // to run.
         let exempt = [
             "postgres/client",
             "postgres/setup/script",
@@ -174,6 +175,7 @@ fn only_the_client_writes_timeouts_into_sql() {
         if exempt.iter().any(|module| is_within(&source.path, module)) {
             return Vec::new();
         }
+        // The last text matches `idle_session_timeout` and `idle_in_transaction_session_timeout`.
         let settings = ["statement_timeout", "lock_timeout", "session_timeout"];
         find_tokens(source, |index| {
             // Look at the text after each mention of a setting, to see whether it is an assignment.

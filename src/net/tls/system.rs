@@ -138,15 +138,18 @@ mod tests {
             verifier.verify_server_cert(server.der(), &[], &name, &[], UnixTime::now()).is_ok()
         };
 
+        // The bundle starts empty.
         assert!(!accepts(&first));
         fs::write(&bundle, first.pem()).unwrap();
         assert!(accepts(&first) && !accepts(&second));
 
+        // The cache keeps `first` until the rejection of `second` makes it read the bundle again.
         fs::write(&bundle, second.pem()).unwrap();
         tokio::time::advance(MAX_AGE_TO_REJECT).await;
         assert!(accepts(&first), "a trusted server causes no reload");
         assert!(accepts(&second));
 
+        // A removed CA is no longer trusted once the cache has expired.
         fs::write(&bundle, first.pem()).unwrap();
         tokio::time::advance(MAX_AGE_TO_ACCEPT).await;
         assert!(!accepts(&second));

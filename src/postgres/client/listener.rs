@@ -63,7 +63,8 @@ async fn listen_on(
         session.check_server_role(&doing, settings).await?;
         let channel = escape_identifier(channel);
         // `REQUIRE_DIRECT_SQL` fails unless the login's `DIRECT_OPTION` has reached the server,
-        // which a pooler prevents. The session then only waits, so it must have no idle timeout.
+        // which a pooler prevents. After `LISTEN`, the session only waits, so it must have no idle
+        // timeout.
         let listen =
             format!("{REQUIRE_DIRECT_SQL}; SET idle_session_timeout = 0; LISTEN {channel}");
         session.batch(&doing, &listen).await?;

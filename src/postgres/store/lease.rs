@@ -2,10 +2,11 @@
 //! tables. An advisory lock could not do that, because a connection pooler does not preserve SQL
 //! sessions.
 //!
-//! In both modes, the lease also reserves the stream between two sessions of one process.
+//! Whether the relay streams or polls, the lease also keeps standby instances waiting between two
+//! sessions of one process.
 //!
 //! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The
-//! stored state is protected separately, by the epoch, which whoever takes the lease raises.
+//! stored state is protected separately, by the epoch. Whoever takes the lease raises the epoch.
 
 use std::time::Duration;
 
@@ -138,8 +139,8 @@ impl LeaseRenewal {
                 sleep(CHECK_INTERVAL).await;
                 let now = Now::read();
                 // The holder's own writes usually renew the lease, so this task waits until only
-                // half of it remains. The deadline is `SEND_MARGIN` before the
-                // lease expires, so by then it is half a lease minus that margin away.
+                // half of the lease remains. `SEND_MARGIN` is subtracted because `deadline` is that
+                // much earlier than the lease's expiry.
                 let is_half_elapsed =
                     (now + (LEASE_DURATION / 2 - SEND_MARGIN)).has_reached(*deadline.borrow());
                 if !is_half_elapsed {

@@ -36,8 +36,8 @@ pub struct PendingEvents {
 }
 
 impl PendingEvents {
-    /// Counts the events for a message. A count that fails is reported as unknown, so that it
-    /// cannot prevent a recovery.
+    /// Counts the pending events, to report them to the operator. A count that fails is reported as
+    /// unknown, so that it cannot prevent a recovery.
     pub async fn count(session: &SqlSession, source: &PostgresConfig) -> Self {
         let slot = source.slot.as_deref().unwrap_or_default();
         let resend = resend_job::read(session, slot).await;
@@ -72,8 +72,8 @@ impl PendingEvents {
             session.execute("deleting scheduled events", DELETE_LIMITS, &sql).await?;
         }
 
-        // A canceled resend continues until each started key has reached its newest event. Mark it
-        // as ended, so that it sends nothing.
+        // A canceled resend continues until each started key has reached its newest event. Give the
+        // resend an end time too, so that it sends nothing.
         let had_open_resend = resend_job::cancel(session, &holder.slot).await?;
         if had_open_resend && let Some(mut job) = resend_job::read(session, &holder.slot).await? {
             job.progress.waits = None;

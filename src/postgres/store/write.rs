@@ -71,9 +71,11 @@ WHERE slot = $1";
 ///    have written the row last.
 /// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
 ///
-/// The mirror consists of a snapshot (`published_to`), its time (`published_at`), a summary of how
-/// each table is published (`published_of`) and the polling state (`polled`). `slot_limit`, format
-/// 1's bound on the slot's position, is not maintained. The lease is `held_by` and `held_until`.
+/// The mirror consists of the snapshot of the processed rows (`published_to`), its time
+/// (`published_at`), a fingerprint of each table's membership in the publication (`published_of`)
+/// and the polling state (`polled`). `slot_limit`, format 1's bound on the slot's position, is set
+/// to NULL. The lease is `held_by` and `held_until`.
+///
 /// The final `set_config` has the same effect as [`LOCAL_COMMIT`].
 ///
 /// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the
@@ -132,8 +134,8 @@ impl StateWrite<'_> {
         let checkpoint =
             to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
-        // The fingerprints are the mirror's summary of how each table is published
-        // (`published_of`).
+        // These fill the column `published_of`. They derive from the registry, so they are written
+        // only together with it.
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
         let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
@@ -254,10 +256,10 @@ impl<'a> StateTransaction<'a> {
         self.write(state, None).await.map(drop)
     }
 
-    /// Starts a new row's epoch above any that a dropped relay of this name had. Otherwise, a
-    /// suspended process of that relay could wake up, find that the row has the epoch that it
-    /// remembers, and write again. The current transaction ID is high enough, because
-    /// each increment of an epoch has used up a transaction ID.
+    /// Sets the epoch of a new relay row above any that a dropped relay of this name had.
+    /// Otherwise, a suspended process of that relay could wake up, find that the row has the epoch
+    /// that it remembers, and write again. The current transaction ID is high enough, because each
+    /// increment of an epoch has used up a transaction ID.
     pub async fn skip_earlier_epochs(&self) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint WHERE slot = $1";
@@ -337,12 +339,14 @@ pub async fn create_relay(
 
 /// Records that the relay has created its slot at `position`.
 pub async fn record_slot(session: &SqlSession, slot: &str, position: Lsn) -> Result<(), Failure> {
+    // `set_config` has the same effect as `LOCAL_COMMIT`.
     let sql = "UPDATE pgoutbox.relay SET created_lsn = $2::text::pg_lsn, created_at = now() WHERE slot = $1
                RETURNING set_config('synchronous_commit', 'local', true)";
     session.query(WRITING, sql, &[&slot, &position.to_string()]).await.map(drop)
 }
 
 pub async fn set_timeline(session: &SqlSession, slot: &str, timeline: u32) -> Result<(), Failure> {
+    // `set_config` has the same effect as `LOCAL_COMMIT`.
     let sql = "UPDATE pgoutbox.relay SET timeline = $2, updated_at = now() WHERE slot = $1 AND timeline <> $2
                RETURNING set_config('synchronous_commit', 'local', true)";
     session.query(WRITING, sql, &[&slot, &i64::from(timeline)]).await.map(drop)

@@ -44,7 +44,7 @@ impl RetryBudget {
         has_token
     }
 
-    /// Adds `tokens`, which may be a fraction.
+    /// Adds `tokens`, which may be a fraction, as a reward for a successful delivery.
     pub(super) fn refill(&mut self, tokens: f64) {
         self.full_at =
             self.full_at.and_then(|full_at| full_at.checked_sub(self.interval.mul_f64(tokens)));

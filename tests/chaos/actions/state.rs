@@ -99,13 +99,14 @@ impl Walk<'_> {
         let Some(table) = self.pick_any_table() else { return Ok(false) };
         // This is the name of the running action, for messages.
         let action = self.action;
-        // Usually, the fault is to last longer than the relay keeps retrying a failed write.
+        // In most runs, the fault lasts longer than the relay keeps retrying a failed write.
         let outlasts_retries = self.rng.random_bool(0.8);
         self.run_settle_point()?;
         let rows = self.events_in_table(table)?;
         self.await_stored_progress()?;
 
         self.log_step(&format!("{action} r{relay} (outlasts the retries: {outlasts_retries})"));
+        // `needs_receipt` requires a stopped relay, both here and after the fault.
         self.stop(relay);
         let row_needing_receipt = match rows.last() {
             Some(&number) if self.needs_receipt(relay, number)? => Some(number),

@@ -37,7 +37,7 @@ pub struct Definition {
     pub published_by: Option<u64>,
     /// The ID of the last transaction that added the table to the publication or removed it.
     pub publication_xid: u64,
-    /// The number of its last DDL statement.
+    /// The number of the last DDL statement on this table.
     pub version: u64,
 }
 
@@ -150,9 +150,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         catalog
     }
 
-    /// Whether every table that is configured by name exists, and the publication covers every
-    /// configured table. Only `Orders` is checked for the first condition, which fails if its
-    /// name differs from the one in the configuration.
+    /// Whether `Orders` has the name that the configuration lists, and every existing, configured
+    /// table is in the publication and has its required column.
     pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
         let is_complete = |(id, definition): (TableId, Definition)| {
             let is_needed = definition.exists && self.includes_table(id, definition);

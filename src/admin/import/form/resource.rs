@@ -7,8 +7,8 @@ use crate::admin::import::worker::Worker;
 use crate::config::{ConfigError, Tree, TreeContent};
 
 /// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it
-/// was. `outer_name` is the name in the enclosing map, which applies to a connector without a name
-/// of its own.
+/// was. `outer_name` is the [`name`] of the map that encloses `tree`, and applies to a connector
+/// without a name of its own.
 pub(super) fn read_if_recognized(
     contents: &mut FileContents,
     tree: &Tree,
@@ -36,6 +36,7 @@ pub(super) fn read_if_recognized(
     Ok(true)
 }
 
+/// Returns the value of the map's entry `name` or `metadata.name`.
 pub(super) fn name(tree: &Tree) -> Option<&str> {
     tree.text_at("name").or_else(|| tree.text_at("metadata.name"))
 }

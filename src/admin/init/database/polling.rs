@@ -71,8 +71,8 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Creates the index by which the relay finds rows, and grants it the privilege to update the
-    /// status column, if any.
+    /// Creates the index by which the relay finds rows, and grants the relay's role the privilege
+    /// to update the status column, if any.
     async fn ensure_index_and_update_grant(
         &mut self,
         table: &Table,
@@ -137,6 +137,7 @@ impl Init<'_> {
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }
+        // This only words the report. PostgreSQL has no `CONCURRENTLY` for a partitioned table.
         let concurrently = if table.is_partitioned { "" } else { " CONCURRENTLY" };
         self.report(
             "created",

@@ -36,6 +36,7 @@ impl RelayLoad {
     }
 }
 
+/// Derives the size of each batch from how the relay's counts have changed since the last one.
 #[derive(Debug, Default)]
 pub(super) struct MovePace {
     /// The counts at the previous call of `allowance`.

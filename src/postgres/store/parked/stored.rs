@@ -58,7 +58,7 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
 /// An SQL condition for the *pending* dead letters, which have yet to reach their dead-letter
 /// destination.
 ///
-/// The column `class` normally has only the kind of the latest failure, such as `transient`. For a
+/// The column `class` normally has only the latest failure's class, such as `transient`. For a
 /// pending dead letter, a space and the event's original rejection as JSON are appended, which is
 /// what this pattern matches. This format needs no new column. An earlier release does not
 /// recognize such a value, and treats it as `fixable`, the class of failures that need an operator.
@@ -288,7 +288,7 @@ impl StoredRefusal {
         let Self { code, reason, fix, class, attempts, .. } = self;
         let class = class.as_deref()?;
         // Only a dead letter that still waits for its destination has JSON after the class. For any
-        // other, `null` parses as `None`.
+        // other event, the stand-in `null` parses as `None`.
         let (class, dead_letter_json) = class.split_once(' ').unwrap_or((class, "null"));
         let mut failure = Failure::new(parse_class(class), reason.as_ref()?);
         if let Some(code) = code {

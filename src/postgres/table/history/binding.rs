@@ -25,6 +25,7 @@ use crate::primitives::failure::Failure;
 pub struct ColumnResolver {
     config: TableConfig,
     current: CurrentColumns,
+    /// The column names that the configuration refers to.
     used: Vec<UsedName>,
     /// Whether the configuration includes the table through a pattern, so that other tables share
     /// its settings.
@@ -48,7 +49,7 @@ struct MissingColumn {
 enum Origin {
     /// The table has never had the column.
     NeverExisted,
-    /// The column with this number was added, and may have no predecessor.
+    /// The column with this number was added. It is unknown whether it replaces another.
     Added(i16),
     /// The column with this number is part of a replacement, so it certainly had a predecessor.
     Replacement(i16),
@@ -57,6 +58,7 @@ enum Origin {
 /// The columns of a row, with the numbers that each of them can have.
 struct NumberedRow<'a> {
     names: Vec<&'a str>,
+    /// For each of `names`, the column numbers that it can stand for.
     candidates: Vec<Vec<i16>>,
 }
 
@@ -120,7 +122,8 @@ impl ColumnResolver {
     }
 
     /// Whether this resolver is up to date for a row with these columns. The row must start with
-    /// the table's current, published columns, in their order. Newly added columns may follow them.
+    /// the table's current columns, in their order, but may lack those that the publication does
+    /// not stream. Newly added columns may follow them.
     pub fn is_current_for(&self, columns: &[Column]) -> bool {
         let mut row = columns.iter().peekable();
         let has_all_columns = self.current.by_number.iter().all(|(number, column)| {
@@ -176,7 +179,7 @@ impl ColumnResolver {
                     && role.default_columns().contains(&new_name)
             });
             // The relay finds the `DETECTED_COLUMNS` by fixed names that no setting can change, and
-            // `former_columns` has old names on purpose.
+            // an `Alternative` name is only in `former_columns`, which has old names on purpose.
             let needs_no_update = used.purpose == Purpose::Alternative
                 || (used.purpose == Purpose::Auxiliary && DETECTED_COLUMNS.contains(&name));
             let would_change_messages = self.expands_payload && used.role == Some(Role::Payload);
@@ -201,8 +204,8 @@ impl ColumnResolver {
         self.current.name_of(*old)
     }
 
-    /// Returns the known values, other than NULL, that the column has in a row which does not fill
-    /// it.
+    /// Returns the known defaults of the column, past and present, other than NULL. A row has one
+    /// of them if it was written without a value for the column.
     fn known_defaults(&self, number: i16) -> Vec<&str> {
         let initial =
             self.current.fast_defaults.get(&number).or(self.history.initial_defaults.get(&number));
@@ -232,7 +235,8 @@ impl ColumnResolver {
 
     /// Returns the index of the row's column for a configured name. It tries, in this order:
     ///
-    /// 1. the recorded column, if it has its expected name;
+    /// 1. the recorded column, if the row has it under the configured name or, after a rename,
+    ///    under today's name;
     /// 2. a column with the name of a predecessor in `former_columns`;
     /// 3. the recorded column of the name, of a predecessor or of a successor, under any name;
     /// 4. a role's default names.
@@ -390,8 +394,8 @@ impl ColumnResolver {
         bound: &[Option<Binding>],
         used: &UsedName,
     ) -> Option<ColumnProblem<'a>> {
-        // Routing reads a role without its mapped column from a column that has the role's own
-        // name.
+        // If a row lacks the column that is configured for a role, routing falls back to a column
+        // that is named like the role.
         let has_fallback = used.role.is_some_and(|role| row.index_of_name(role.name()).is_some());
         if !self.matches_pattern || used.purpose != Purpose::OrderingKey || has_fallback {
             return None;
@@ -407,8 +411,8 @@ impl ColumnResolver {
     ///
     /// - If every row needs the value, as for the key, the old column may still exist, because NULL
     ///   is rarely the right answer.
-    /// - If the column is a replacement, a dropped one may be an intermediate step that was never
-    ///   used.
+    /// - If the `missing` column is a replacement, a dropped column qualifies even if events never
+    ///   used it, because it may have been an intermediate step.
     fn possible_predecessors<'a>(
         &self,
         row: &NumberedRow<'a>,
@@ -473,8 +477,8 @@ impl ColumnResolver {
         })?;
         let may_be_swap = self.history.has_had_name(old, &other.name)
             || self.current.type_of(old) == self.current.type_of(new);
-        // If the name of `old` means another column, its entry in `former_columns` is needed for
-        // its own ambiguity.
+        // If today's name of `old` is recorded for another column, that name is ambiguous too, and
+        // needs its entry in `former_columns` to decide that.
         let is_free = self.history.uses.get(self.current.name_of(old)?).is_none_or(|it| *it == old);
         (may_be_swap && is_free).then_some(other.name.as_str())
     }
@@ -492,7 +496,8 @@ impl ColumnResolver {
         }
 
         // A swap may have been made and reverted while the relay was down. The history lacks it,
-        // but a row from that time has two names transposed.
+        // but a row from that time has two names transposed. That proves nothing if the table has
+        // children, whose columns can be in another order.
         let is_decided = self.config.former_columns.contains_key(name);
         if is_decided
             || self.current.has_children
@@ -518,7 +523,8 @@ impl ColumnResolver {
 
     /// Returns distinct names for the row's columns. A column that is bound to a configured name
     /// gets the name of the table's current column for it. Any other column gets its own current
-    /// name if that is still free.
+    /// name if that is still free, or else keeps its name in the row. If that is taken too, the
+    /// column is named `former <name>`.
     fn todays_names(&self, row: &NumberedRow<'_>, bound: &[Option<Binding>]) -> Vec<String> {
         let today = self.current_row();
         let by_use = self.used.iter().zip(bound).filter_map(|(used, binding)| {

@@ -74,6 +74,7 @@ impl ReportedFailure {
         Self { origin, ..self }
     }
 
+    /// Makes the destination `name` the origin, or the whole sink if `name` is `None`.
     #[must_use]
     pub(super) fn with_destination(self, sink: &str, name: Option<&str>, code: &str) -> Self {
         let sink = sink.to_owned();
@@ -137,7 +138,7 @@ impl StatedFailures {
         self.0.iter().any(|stated| stated.is_same_as(failure))
     }
 
-    /// Whether `other` has failures, and all of them are stated.
+    /// Whether `other` has failures, and `self` contains all of them.
     pub fn covers(&self, other: &Self) -> bool {
         !other.0.is_empty() && other.0.iter().all(|failure| self.contains(failure))
     }

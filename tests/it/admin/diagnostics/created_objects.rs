@@ -33,6 +33,7 @@ async fn created_tables_pass_in_every_mode(server: Server) {
         ("table", &["--partitioned", "--notify"]),
     ] {
         let database = Database::create_on(&postgres.cluster(), "created").await;
+        // `check` warns if the relay's role lacks `pg_monitor`.
         database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
         let table =
             json!({"table": "public.outbox", "retention": {"keep": "7d"}, "schedule": true});
@@ -42,7 +43,7 @@ async fn created_tables_pass_in_every_mode(server: Server) {
         init(&database, &settings, &[&["--create-table"], options].concat()).await;
         assert_eq!(warnings_and_errors(&check(&settings).await), [""; 0], "{mode}, {options:?}");
 
-        // The next case's `check` would warn about an inactive slot.
+        // Drop this case's slot, or the next case's `check` would warn that it is inactive.
         let drop_slots = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots";
         database.sql().run(drop_slots).await;
     }

@@ -59,6 +59,7 @@ impl Fixture {
     async fn with_events(server: Server, event_count: u32) -> Self {
         let database = Database::create(server, "migration").await;
         database.create_outbox().await;
+        // The command connects as the relay's role, to which `init` has granted nothing yet.
         database.sql().run("GRANT SELECT ON outbox TO PUBLIC").await;
         for n in 1..=event_count {
             database.insert("order", "private-key", n).await;
@@ -226,6 +227,7 @@ async fn an_expanded_payload_needs_two_settings(server: Server) {
     let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), expected);
 
+    // The advice is the same if the record's row no longer exists.
     fixture.database.sql().run("DELETE FROM outbox").await;
     let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), expected);
@@ -296,6 +298,7 @@ async fn large_rows_are_all_compared(server: Server) {
 async fn a_serial_id_alone_does_not_link_another_topic(server: Server) {
     let fixture = Fixture::with_events(server, 2).await;
     let sql = fixture.database.sql();
+    // Give the rows the IDs 1 and 2. The records get the same IDs, but an unrelated value.
     sql.run("ALTER TABLE outbox ALTER id DROP DEFAULT, ALTER id TYPE bigint USING (payload->'n')::bigint").await;
     fixture.produce(|it| it.value = "of another application".to_owned()).await;
     let other = fixture.settings.clone().with("routes.0.topic", fixture.topics.name("other"));

@@ -84,7 +84,8 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
     // The commands in the error's fix are an SQL statement and then `init`.
     let refusal = Refusal::from_run(&settings, &[]).await;
-    let refusal = refusal.assert_error(1, &["public.outbox", "cannot be polled"]);
+    let exit_code = 1;
+    let refusal = refusal.assert_error(exit_code, &["public.outbox", "cannot be polled"]);
     let fix = code_spans(&refusal.fix);
     database.sql().run(&fix[0]).await;
     assert!(fix[1].starts_with("pgoutbox init"), "{fix:?}");
@@ -109,6 +110,7 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
          ALTER ROLE {role} SET temp_file_limit = 0; ALTER ROLE {role} SET work_mem = '2MB'"
     ))
     .await;
+    // The window limits a page to 500 rows, which can be sorted within `work_mem`.
     let settings = Settings::stdout(&database)
         .with("source.postgres.mode", "table")
         .with("source.postgres.window.events", 500);

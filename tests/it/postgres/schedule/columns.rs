@@ -33,6 +33,8 @@ async fn scheduled_rows_follow_renamed_columns(server: Server) {
         settings.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", mark)
     })
     .await;
+    // The events are made due one by one: before the renames, after them with the old
+    // configuration, and with the new configuration.
     fixture.add_events("before,old_config,new_config", "1 day").await;
     let id = fixture
         .query_value(&format!("SELECT id FROM {SCHEDULE_TABLE} WHERE event_type = 'old_config'"))
@@ -41,7 +43,8 @@ async fn scheduled_rows_follow_renamed_columns(server: Server) {
     make_due(&fixture, "before").await;
     fixture.run_command("wait", &[]).unwrap();
 
-    // Only the outbox gets the new names.
+    // Only the outbox gets the new names. `init` must report no problem with the schedule table,
+    // `trace` must still find the scheduled row, and its event must keep its ID and key.
     for rename in
         ["id TO event_id", "aggregate_id TO job", "created_at TO added", "status TO state"]
     {
@@ -71,6 +74,7 @@ async fn scheduled_rows_follow_renamed_columns(server: Server) {
 async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
     for mode in ["wal", "table"] {
         let fixture = Fixture::with_settings(server, |settings| {
+            // Naming the column makes it required. Otherwise, events would continue without it.
             let columns = json!({"event_type": "event_type"});
             settings
                 .with("source.postgres.mode", mode)
@@ -93,6 +97,8 @@ async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
 }
 
 async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server: Server) {
+    // `accepts_null` says whether the test accepts NULL through the printed fix, instead of filling
+    // in the lost value.
     for (column, accepts_null) in [("aggregate_id", false), ("payload", true)] {
         let fixture = Fixture::initialized(server).await;
         fixture.add_events("old", "-1 min").await;
@@ -143,6 +149,7 @@ async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Serv
                 "ALTER TABLE {SCHEDULE_TABLE} DROP {column}, ADD {column} text DEFAULT {default}"
             ))
             .await;
+        // Make `old` overdue. It is found by its `schedule_id`, because its type may be lost.
         fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() - interval '1 min' WHERE schedule_id = 1")).await;
         fixture.add_events("new", "0").await;
 
@@ -244,6 +251,7 @@ async fn a_reused_column_name_does_not_receive_scheduled_values(server: Server) 
 
     let mut relay = Relay::start(&settings);
     let obstacle = wait_for_problem(&mut relay, "schedule_failed").await;
+    // The fix's first statement renames the schedule table's column to `kind` too.
     let first_statement = obstacle["fix"].as_str().unwrap().split('`').nth(1).unwrap();
     fixture.run_sql(first_statement).await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["a"]);

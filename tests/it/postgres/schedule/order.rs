@@ -1,8 +1,9 @@
 //! Tests that a scheduled row which cannot be moved to the outbox yet delays the later rows of its
 //! key, and no others.
 //!
-//! `add_events` schedules events of the key `k`, which the tests delay. A `follower` is a later
-//! event of the delayed key, and `free` is an event of an unaffected key.
+//! `add_events` schedules an event of the key `k` for each of its comma-separated types. The tests
+//! delay that key. A `follower` is a later event of the delayed key, and `free` is an event of an
+//! unaffected key.
 //!
 //! Tests that keep a transaction open use a private server, because that transaction would delay
 //! the slot creation of other tests.
@@ -56,7 +57,7 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
     fixture.add_events("earlier,held", "-1 min").await;
-    // The followers are more than the 2,500 rows that the relay moves in one batch at most.
+    // There are more followers than fit into one batch, which has at most 2,500 rows.
     fixture.add_events(&["follower"; 3000].join(","), "-1 min").await;
     fixture.add_events_for_key("conflicting", &["conflicting"; 100].join(","), "0").await;
     fixture.add_events_for_key("free", "free", "0").await;
@@ -76,6 +77,7 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     // Wait for all events: 3,000 followers, 100 conflicting ones, and the three others.
     let mut sent = wait_for_event_types(&mut relay, 3103).await;
     sent.retain(|event_type| event_type != "conflicting");
+    // This reduces the consecutive followers to one entry.
     sent.dedup();
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
 }

@@ -62,7 +62,7 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
     assert!(duplicates <= bound, "{duplicates} records were sent again, more than {bound}");
 }
 
-/// Counts the records from index `from` on whose event ID also occurs before that index.
+/// Counts the records in `records[from..]` that repeat an event ID of `records[..from]`.
 fn count_duplicates_from(records: &[Record], from: usize) -> usize {
     let earlier: HashSet<_> = records[..from].iter().map(|record| record.header("id")).collect();
     records[from..].iter().filter(|record| earlier.contains(&record.header("id"))).count()

@@ -40,9 +40,11 @@ fn key(number: u64) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_events_are_parked_without_replacing_the_producer() {
     let broker = Broker::shared();
-    let topic = size_limited_topic(&broker, 3).await;
+    let partitions = 3;
+    let topic = size_limited_topic(&broker, partitions).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Park;
+    // Deliver one small event first. Only the resets after it are counted.
     driver.push([event(&topic, "first", b"0|".to_vec())]);
     driver.run_until_settled().await;
 
@@ -56,7 +58,7 @@ async fn oversized_events_are_parked_without_replacing_the_producer() {
     assert_eq!(
         (driver.resets, driver.parked_count()),
         (resets_before, 200),
-        "no producer was replaced"
+        "a producer was replaced, or the wrong number of events is parked"
     );
 
     // After the topic's limit is raised, the sink must notice that by itself, and accept the parked
@@ -79,9 +81,11 @@ async fn oversized_events_are_parked_without_replacing_the_producer() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
     let broker = Broker::shared();
-    let topic = size_limited_topic(&broker, 1).await;
+    let partitions = 1;
+    let topic = size_limited_topic(&broker, partitions).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Drop;
+    // Deliver one small event first. Only the resets after it are counted.
     driver.push([event(&topic, "k", incompressible_text(1))]);
     driver.run_until_settled().await;
 
@@ -89,9 +93,9 @@ async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
     let resets_before = driver.resets;
     driver.push((1850..2000).map(|length| event(&topic, "k", incompressible_text(length))));
     driver.run_until_settled().await;
-    assert_eq!(driver.resets, resets_before, "no broker has refused anything");
+    assert_eq!(driver.resets, resets_before, "the sink has sent an oversized event");
     let largest = broker.read(&topic).iter().map(|(_, value)| value.len()).max();
-    let largest = largest.expect("some fit");
+    let largest = largest.expect("no event was delivered");
     // The overhead of the batch and the record is less than 100 bytes.
     assert!(largest > 1900, "{largest}");
     assert!(driver.poison.iter().all(|(_, failure)| failure.class() == FailureClass::Poison));
@@ -106,20 +110,21 @@ async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
         .push([largest, largest + 1].map(|length| event(&topic, "k", incompressible_text(length))));
     driver.run_until_settled().await;
     let rejected: Vec<u64> = driver.poison.iter().map(|(id, _)| *id).collect();
-    assert_eq!(rejected, [1], "the broker agrees");
+    assert_eq!(rejected, [1], "the broker's limit differs from the sink's");
     driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     let broker = Broker::shared();
-    let topic = size_limited_topic(&broker, 3).await;
+    let partitions = 3;
+    let topic = size_limited_topic(&broker, partitions).await;
     let mut driver =
         setup::start_with_config(&lz4_config(&broker), &[&topic]).await.expect("the sink starts");
     driver.policy = Policy::Park;
     driver.push([event(&topic, "k", vec![b'.'; 20 * OVERSIZED_BYTES])]);
     driver.run_until_settled().await;
-    assert_eq!(driver.settled_count(), 1, "compressed, it is small");
+    assert_eq!(driver.settled_count(), 1, "an event that fits once compressed was not delivered");
 
     // One event in ten is now oversized even after compression.
     let resets_before = driver.resets;
@@ -135,7 +140,7 @@ async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     // few of the 100 oversized events.
     assert!(
         driver.resets - resets_before < 20,
-        "{} producers for a hundred",
+        "100 oversized events have caused {} replacements of the producer",
         driver.resets - resets_before
     );
 

@@ -84,7 +84,8 @@ impl SinkDispatcher {
         };
         let mut key_failed_before = false;
         let signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
-            // All destinations share the quota, so the one that was throttled is not to blame.
+            // The sink has exceeded a quota that all its destinations share, so the destination of
+            // this event is not to blame.
             Some(_) if is_sink_throttled(failure) => {
                 if !request.has_counted_failure {
                     request.has_counted_failure = true;
@@ -99,8 +100,8 @@ impl SinkDispatcher {
                 LoadSignal::Inconclusive
             }
             // A request counts at most one failure towards the breakers' thresholds, and only for a
-            // key that was not failing yet. Its other keys are counted later, if they also fail in
-            // a request of their own.
+            // key that was not failing yet. The request's other keys are counted later, if they
+            // also fail in a request of their own.
             Some(event) if failure.is_unavailability() => {
                 if !self.is_over_quota(failure) {
                     key_failed_before = self.breakers.record_failed_key(event);
