@@ -42,6 +42,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 
     let mut runs = Runs::empty();
     for _ in 0..bench.runs {
+        // `build` is `settings`, set up to run one of the builds.
         runs.measure_each_build(&settings, async |build| startup_cpu_seconds(bench, build).await)
             .await;
     }

@@ -219,6 +219,8 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         // If the server fails to decode WAL before `replace_before`, the relay may replace its slot
         // without another `recover`.
         checkpoint.replace_before = functions::wal_end(&session).await?;
+        // A slot that the relay has given up is not read again, so the stored position moves to the
+        // end of the WAL.
         if checkpoint.discards_slot {
             checkpoint.position = checkpoint.replace_before;
         }
@@ -289,7 +291,8 @@ impl RecoverOptions {
                 // Counting makes the server validate the condition.
                 live::count_rows(session, table, condition).await?;
                 // The backfill's condition will include those that are already stored for this
-                // table, so they must be valid too.
+                // table, so they must be valid too. With `false`, the server checks them but counts
+                // no rows.
                 let stored = format!("false AND {}", view.state.selected_sql(table));
                 live::count_rows(session, table, &stored)
                     .await
@@ -373,6 +376,7 @@ impl RecoveryRequest {
             state.pin(oid, Repair::Requested, PIN_REASON);
         }
         // The rows that the operator excludes need no receipt, so the receipt horizon starts over.
+        // It is removed here, and `apply` sets a new one.
         if new_progress.is_some() || self.options.accept || !excluded_ids.is_empty() {
             state.edit_entry(oid, |entry| entry.horizon = None);
         }

@@ -221,8 +221,8 @@ impl ResendArgs {
         }
     }
 
-    /// Cancels the current resend, or starts one if the options select events. In any case, it then
-    /// shows the latest resend.
+    /// Cancels the current resend, or starts one if the options select events. It then
+    /// [watches](Self::watch) the latest resend, except after a dry run.
     async fn start_or_cancel(
         &self,
         jobs: &impl ResendStore,
@@ -339,7 +339,7 @@ impl ResendArgs {
     }
 
     /// Makes the running relay check for a stored request now. If this fails, the request waits for
-    /// its next periodic check.
+    /// the relay's next periodic check.
     async fn notify_relay(&self, config: &Config) -> Result<(), Failure> {
         // The relay's endpoint for parked events also receives this notification.
         let request = async {

@@ -159,7 +159,7 @@ impl SinkConfig {
         }
     }
 
-    /// Whether the receiver discards a message that it already has.
+    /// Whether the receiver may discard a message that it already has.
     #[cfg(feature = "cassandra")]
     pub(super) fn deduplicates(&self) -> bool {
         match self {

@@ -57,7 +57,7 @@ impl Walk<'_> {
     }
 
     /// Fails with `message` unless `events` is empty. The error has the history of up to eight
-    /// events of the first relay.
+    /// events, all of the relay that `events` names first.
     pub fn fail_if_any(&self, message: &str, events: &[RelayAndEvent]) -> Result {
         let Some((relay, _)) = events.first() else { return Ok(()) };
         let of_relay: Vec<_> = events.iter().filter(|(owner, _)| owner == relay).collect();
@@ -178,8 +178,8 @@ impl Walk<'_> {
             }
 
             let Some(obligation) = event.obligations.get_mut(&relay) else { continue };
-            // A skip excuses the event only if the walk has asked for it. The history gets one
-            // entry for the parking, and one for the skip.
+            // A skip excuses the event only if the walk has asked for it. The event's history gets
+            // one entry for the parking, and one for the skip.
             let skipped = state == "skipped" && obligation.skip_requested;
             if !obligation.was_parked || (skipped && !obligation.skipped) {
                 event.history.push(format!("{state} by r{relay} {now}"));
@@ -244,7 +244,7 @@ impl Walk<'_> {
     /// order without an exemption.
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
         // The test's routes add the headers `relay` and `process`, with the sending relay's index
-        // and its process's serial number.
+        // and its process's serial number. A `Record` has all header names in lowercase.
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
         let number =
             Event::number_from_event_type(header("eventtype")).filter(|&n| n < self.events.len());
@@ -381,7 +381,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Records a gap for all sources, and exempts the events that existed only in the lost slot.
+    /// Records a gap for all sources, and exempts the events that existed only in the lost slot:
+    /// those that are not parked and have no row. If the parked events cannot be read, none counts
+    /// as parked.
     pub fn record_slot_loss(&mut self, relay: usize) {
         self.record_exposure(relay, None, Exposure::Gap);
         let parked = self.read_parked_events().unwrap_or_default();

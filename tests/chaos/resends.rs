@@ -81,8 +81,8 @@ impl Walk<'_> {
                 self.repair_relay(relay)?;
             }
             for relay in self.live_relays() {
-                // Without a selection of events, this command starts no resend, and only shows the
-                // progress of the current one.
+                // Without a selection of events, this command starts no resend. It only makes the
+                // relay check for a stored request now.
                 let timeout_ms = 3000;
                 self.run_command(relay, &["resend", "--no-wait"], timeout_ms)?;
             }

@@ -80,7 +80,7 @@ pub(super) fn possible_omission(forecast: &ResendForecast) -> String {
     format!("{events} whose key has parked events, if the webhook fails only for some keys")
 }
 
-/// Describes the events for one destination. The sink is named only if there are several.
+/// Describes the events for one destination. Its sink is named only if several are configured.
 fn describe_destination(count: &DestinationCount<'_>, config: &Config) -> String {
     let quoted =
         |destination: &Destination| format!("`{}`", Destination::label(&destination.name()));

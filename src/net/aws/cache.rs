@@ -56,6 +56,7 @@ impl CredentialCache {
         let iam = iam.clone();
         Self::with_lookup(move || {
             let iam = iam.clone();
+            // Only an MSK or RDS token takes a region from its server's host name.
             let host_region = None;
             async move { Box::pin(find_identity(&iam, host_region)).await }.boxed()
         })

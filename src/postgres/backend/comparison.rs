@@ -37,7 +37,7 @@ const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 
 /// The tables that could not be compared with their parked events. A background task, the *probe*,
-/// repeats the comparisons until this is dropped.
+/// repeats the comparisons until one succeeds or this value is dropped.
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
@@ -63,9 +63,9 @@ impl UncomparedTables {
         let mut uncompared = Self::default();
         let tables_with_parked_events = owner.holder.tables_with_queues(session).await?;
         if !tables_with_parked_events.is_empty() {
-            // Another instance locks the relay's state row while it tries to take over. Wait for
-            // that lock here: a comparison has a short lock timeout, and its failure
-            // would be mistaken for a problem with the outbox table.
+            // Another instance locks the relay's row in `pgoutbox.relay` while it tries to take
+            // over. Wait for that lock here: a comparison has a short lock timeout, and its
+            // failure would be mistaken for a problem with the outbox table.
             owner.holder.wait_for_unlocked_row(session).await?;
         }
 
@@ -204,12 +204,13 @@ async fn remove_copies_of_table(
         }
         _ => return Ok(None),
     };
-    // `CHANGED` is the error code for an altered table.
+    // Fail if events cannot be built from the table's columns. `CHANGED` is the error code for an
+    // altered table, and `is_table_specific` accepts only a failure that has a code.
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
 
-    // A copy can be removed only if its key's later parked events will be read again too, or they
-    // would overtake it. `repeated_from` is the position from which the slot streams events again.
-    // Without a slot nothing is streamed again, which the highest LSN expresses.
+    // A copy can be removed only if its key's later parked events will be read again too.
+    // Otherwise they would overtake it. `repeated_from` is the position from which the slot streams
+    // events again. Without a slot nothing is streamed again, which the highest LSN expresses.
     let repeated_from = match state.checkpoint.source {
         Source::Slot => state.checkpoint.position,
         Source::Tables => Lsn::new(u64::MAX),

@@ -42,6 +42,7 @@ impl Postgres {
             check_replication_login(self.settings.clone()).await?;
         }
 
+        // A session that reads the tables has no replication connection.
         let walsender = None;
         // A row that this session reads may already be parked, so the takeover compares each table
         // with its parked events. `uncompared` has two results of that: `failures` lists the tables

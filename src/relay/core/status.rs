@@ -20,6 +20,7 @@ use crate::relay::report::state::{
 use crate::relay::source::Health;
 use crate::routing::SinkIndex;
 
+/// The parts of the core from which the state and the status are derived.
 pub(super) struct StatusView<'a> {
     pub(super) cx: &'a Context<'a>,
     pub(super) parker: &'a Parker,
@@ -79,6 +80,7 @@ impl StatusView<'_> {
             .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
 
         let mut stops = Stops::default();
+        // Each of these errors is complete by itself, so its statement has no leading text.
         for failure in [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten() {
             stops.halts.push(Statement::new("", ReportedFailure::of(failure)));
         }
@@ -110,7 +112,8 @@ impl StatusView<'_> {
         Some(status)
     }
 
-    /// Adds the failure of each sink, unless any sink accepts events.
+    /// Adds the failure of each sink if no sink is reachable, or if every sink is otherwise
+    /// unavailable. Only the first case can halt the relay.
     fn add_total_outage(&self, stops: &mut Stops) {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
@@ -147,6 +150,7 @@ impl StatusView<'_> {
         let queues = self.parker.queues();
         let unsettled = self.parker.unsettled_count(self.cx);
         let confirmed = self.cx.acks.confirmed();
+        // The field `unsettled` repeats `events`, because earlier releases logged that name.
         debug!(events = unsettled, unsettled, %confirmed, "tick");
 
         let describe_gap = |gap: &Failure| {
@@ -257,7 +261,8 @@ impl StatusView<'_> {
         if write_failure.is_none() && pipeline.dispatch.sinks().all(SinkDispatcher::is_paused) {
             return false;
         }
-        // In a total outage, events are parked only under WAL pressure, and within its cap.
+        // In a total outage, events are parked only under WAL pressure. `fits_cap` says that the
+        // parking allowance and the store have room for all events in memory.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
             && !queues.has_halting_events()
@@ -275,6 +280,8 @@ impl StatusView<'_> {
             Statement::new("the window is full of events that cannot be delivered", None);
         if let Some(event) = self.oldest_unsettled() {
             window.lead += &format!(": delivery is blocked by event `{}`", event.event);
+            // If the failure was first seen for another event, the text names that event too.
+            // Without a failure, `reason` says what the event waits for.
             let wait = match event.failure {
                 Some(_) => event.describe_other_failed_event(),
                 None => event.reason,

@@ -76,8 +76,8 @@ proptest! {
     }
 }
 
-/// Sets the route index in `routed`. A router with a single route reports 0, where the combined
-/// router reports `index`.
+/// Sets which route `routed` names, by its position in the list of routes. A router with a single
+/// route reports 0, where the combined router reports `index`.
 fn with_route_index(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,

@@ -107,7 +107,7 @@ fn body(value: &[u8], encoding: BodyEncoding) -> Result<Cow<'_, str>, Failure> {
                 .fix("set the sink's `body: base64` and decode every message in the consumers")
         }),
         BodyEncoding::Base64 => {
-            // This avoids copying a value that cannot fit.
+            // Checking the encoded length first avoids encoding a value that cannot fit.
             check_size(value.len().div_ceil(3) * 4, encoding)?;
             Ok(Cow::Owned(STANDARD.encode(value)))
         }

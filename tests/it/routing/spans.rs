@@ -108,6 +108,7 @@ async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server
     let template = topics.name("${aggregate_id}");
     let environment = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &*collector.url),
+        // The relay must ignore the case of this value.
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "HTTP/Protobuf"),
         ("OTEL_EXPORTER_OTLP_HEADERS", "token=a%20b"),
         ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", ""),

@@ -82,6 +82,7 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
         ]
     };
     assert_eq!(outbox_tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
+    // With an empty table list, the pattern alone names the table.
     assert_eq!(outbox_tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
     // The import fails if it cannot work out which of the listed tables the pattern selects, or if
     // the pattern selects none.
@@ -127,6 +128,7 @@ fn a_filter_with_a_field_value_predicate_is_reported() {
         ("predicates.p.pattern", "Internal.*"),
     ]);
     assert_contains(&output, "`drop` (Filter)");
+    // The options of the filter and its predicate must not be listed as unknown.
     assert!(!output.contains(": unknown"), "{output}");
 }
 

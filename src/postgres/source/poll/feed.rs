@@ -101,6 +101,7 @@ impl Feed {
         // With `synchronous_commit = off`, a row is visible before its commit is durable. Flush the
         // server's WAL, so that a crash cannot undo a row whose event was delivered.
         self.ledger.owner.flush_wal(session).await?;
+        // The rows to mark are collected first, so they include those that `stored_copies` omits.
         let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();

@@ -171,7 +171,7 @@ impl RowMarker {
         amend_state(session, &self.holder.slot, self.holder.epoch, record).await.map(|()| true)
     }
 
-    /// Logs the result of marking a table. Only the first failure in a row is a warning.
+    /// Logs the result of marking a table. Of consecutive failures, only the first is a warning.
     fn log_result(&mut self, table: &Table, marked: Result<(), Failure>) {
         let name = &table.name;
         match marked {

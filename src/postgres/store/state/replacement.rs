@@ -7,8 +7,9 @@
 //! an earlier version of pgoutbox has already read the successor.
 //!
 //! The successor's pin also names the replaced table as its *predecessor*. That makes the successor
-//! wait where no drain is needed: for the events in the slot (`source::progress::successors`), or
-//! for a polled table that is configured under its new name too.
+//! wait in two cases that need no drain. In WAL mode, it waits for the predecessor's events in the
+//! slot (`source::progress::successors`). When polling, it waits for a predecessor that is still
+//! configured, under its new name.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ impl State {
     }
 
     /// Maps the OID of each table that has no entry yet to that of the table whose name it has
-    /// taken, if any. A table that has become its partition does not count, because the
-    /// backfill reads both in order.
+    /// taken, if any. An old table that has become a partition of the new one does not count,
+    /// because the backfill reads both in order.
     pub(super) fn find_predecessors(&self, catalog: &Catalog) -> BTreeMap<u32, u32> {
         let predecessor = |table: &Table| {
             let (oid, _) = self.registry.tables.iter().rfind(|(oid, entry)| {
@@ -49,7 +50,8 @@ impl State {
             return None;
         }
         let successor = self.successor(catalog, oid)?;
-        // A new table stays pinned for a backfill until it has been read.
+        // A new table stays pinned for a backfill until it has been read. Every repair that sorts
+        // after `Poll` is a backfill.
         let is_unread = self.entry(successor.oid).is_none()
             || self.pin_of(successor.oid).is_some_and(|pin| pin.repair > Repair::Poll);
         is_unread.then_some(successor)

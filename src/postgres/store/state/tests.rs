@@ -38,9 +38,11 @@ fn a_rename_never_hides_a_gap() {
     let oid = 1;
     let mut state = state_with_table(oid);
     state.pin_renamed(oid);
+    // A second rename must not mistake the pin of the first one for a gap.
     state.pin_renamed(oid);
     assert!(state.pin_of(oid).unwrap().is_rename_only);
 
+    // A gap replaces the rename's pin, and a later rename leaves the gap's pin unchanged.
     let gap = Pin::new(Repair::Backfill, "a gap");
     state.pin(oid, Repair::Backfill, "a gap");
     assert_eq!(state.pin_of(oid), Some(&gap));
@@ -73,7 +75,8 @@ proptest! {
         state.registry_mut().tables = (0..TABLE_COUNT).map(|oid| (oid, TableEntry::default())).collect();
         let mut models = [Model::default(); TABLE_COUNT as usize];
 
-        // Each step picks a transition and a table. `now` is the next transaction ID, which starts above the reserved ones.
+        // Each step picks a transition and a table. `now` is the next transaction ID, which starts
+        // above the reserved ones.
         for (now, (step, oid)) in (10..).zip(steps) {
             let progress = Progress::from_snapshot(PgSnapshot::before(now));
             let table = oid as usize;
@@ -83,18 +86,21 @@ proptest! {
                     state.pin(oid, Repair::Backfill, "a gap");
                     models[table].has_gap = true;
                 }
-                // A backfill ends, which unpins a streamed table. A polled table stays pinned until transition 2.
+                // A backfill ends, which unpins a streamed table. A polled table stays pinned until
+                // transition 2.
                 1 => {
                     state.complete_backfill(oid, &progress);
                     let is_polled = state.checkpoint.source == Source::Tables;
                     models[table] = Model { read_before: now, has_gap: is_polled };
                 }
-                // The table is read up to the present and unpinned, so its progress advances with the other tables again.
+                // The table is read up to the present and unpinned, so its progress advances with
+                // the other tables again.
                 2 => {
                     state.unpin(oid, &progress);
                     models[table] = Model { read_before: now, has_gap: false };
                 }
-                // The relay switches between streaming and polling, which leaves a gap in every table.
+                // The relay switches between streaming and polling, which leaves a gap in every
+                // table.
                 3 => {
                     match state.checkpoint.source {
                         Source::Slot => state.abandon_slot("a lost slot"),
@@ -111,8 +117,9 @@ proptest! {
                 }
             }
 
-            // A progress covers the transactions before its `horizon`, and those that its snapshot sees. Both must agree with the
-            // model, so the snapshot sees the newest transaction, `now - 1`, only if the table was read in this step.
+            // A progress covers the transactions before its `horizon`, and those that its snapshot
+            // sees. Both must agree with the model, so the snapshot sees the newest transaction,
+            // `now - 1`, only if the table was read in this step.
             for (oid, model) in (0..).zip(models) {
                 prop_assert_eq!(state.progress(oid).horizon, model.read_before);
                 prop_assert_eq!(state.progress(oid).snapshot.sees(now - 1), model.read_before == now);

@@ -40,14 +40,16 @@ impl StoredHistories {
         source: &PostgresConfig,
         tables: &[(u32, &TableName)],
     ) -> Result<Self, Failure> {
+        // A reader that does not use the configured slot, such as `pgoutbox tail`, has that slot's
+        // name in `observed_slot`.
         let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref()) else {
             return Ok(Self::default());
         };
         // The row `<slot>/state` reuses two columns: `resend` has the table entries, and `epoch`
-        // the ID of the writing transaction. If that equals `xmin`, the row was written in
-        // this database. pg_repack changes `xmin`, so `IS_AT_HOME_SQL` counts as proof too.
-        // A shard that `reshard` has yet to create has no such row, and continues the history of
-        // its set.
+        // the ID of the writing transaction. If its low 32 bits equal `xmin`, the row was written
+        // in this database. pg_repack changes `xmin`, so `IS_AT_HOME_SQL` counts as proof too.
+        // A shard that `reshard` has yet to create has no state row, so the query falls back to
+        // another state row of its set.
         let sql = format!(
             "SELECT entry.key::bigint AS oid, entry.value -> 'name' AS name, entry.value -> 'columns' AS history, is_original
              FROM (SELECT resend -> 'tables' AS entries, xmin::text::bigint = epoch & 4294967295 OR {IS_AT_HOME_SQL} AS is_original

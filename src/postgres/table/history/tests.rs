@@ -3,6 +3,9 @@
 //! The application writes four *fields*, which are named after their original columns. A column's
 //! value is the name of the field that was written to it, so a row is resolved correctly if each
 //! configured name yields its own field.
+//!
+//! The relay *observes* the table when it reads the current columns and updates its history. It
+//! does not see a migration until then.
 
 mod true_values;
 
@@ -70,6 +73,7 @@ impl Model {
             history: ColumnHistory::default(),
             log: Vec::new(),
         };
+        // Dropping this first column makes a restore renumber all the others.
         model.add("note", UNUSED);
         for field in FIELDS {
             model.add(field, field);
@@ -130,7 +134,8 @@ impl Model {
         }))
     }
 
-    /// Observes the table, and returns the fix if a resend refuses a row with these values.
+    /// Observes the table, and returns the fix if a resend refuses a row with these values. The
+    /// other columns are NULL, and the row may be older than every migration.
     fn fix_for_old_row(&mut self, values: &[(&str, &'static str)]) -> Option<String> {
         let tuple = self.tuple(values);
         let resolver = self.observe();
@@ -339,6 +344,7 @@ fn a_dropped_header_column_holds_new_rows_until_null_is_accepted() {
 #[test]
 fn each_swap_of_two_names_needs_its_own_decision() {
     let mut model = Model::new();
+    // The fix for the first swap adds two entries, and the fix for the second removes them.
     for setting in ["former_columns: {order_id: order_id, tenant: tenant}", "former_columns: {}"] {
         let old_row = model.write_row();
         model.swap("order_id", "tenant");
@@ -384,6 +390,7 @@ fn a_row_from_before_a_decided_swap_survives_a_later_rename() {
     let old_row = model.write_row();
     model.swap("order_id", "tenant");
     model.release(&old_row, "former_columns: {order_id: order_id, tenant: tenant}");
+    // The history records the decision before the rename.
     model.observe();
     model.rename("tenant", "zone");
     model.update_configuration();
@@ -426,6 +433,7 @@ fn a_filled_replacement_warns_until_it_is_confirmed() {
     let mut model = Model::new();
     model.rename("order_id", "old_order_id");
     model.add("order_id", "order_id");
+    // Every row has a value in the new column, so the relay chooses it without holding any row.
     model.always_written.push(model.last_number);
     assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
 
@@ -438,14 +446,17 @@ fn a_filled_replacement_warns_until_it_is_confirmed() {
 fn a_placeholder_in_a_new_key_column_is_compared_with_the_old_column() {
     let mut model = Model::new();
     model.add("job_id", "order_id");
+    // The placeholder is `none`, which the new column's default has given to the older rows.
     model.fast_defaults.insert(model.last_number, "none".to_owned());
     model.configured_names[1] = "job_id".to_owned();
+    // A row passes if both columns agree, and waits if only the old column has its key.
     assert_eq!(model.fix_for_old_row(&[]), None);
     assert_eq!(model.fix_for_old_row(&[("order_id", "a"), ("job_id", "a")]), None);
     assert_eq!(model.fix_for_old_row(&[("order_id", "none"), ("job_id", "none")]), None);
     assert!(model.fix_for_old_row(&[("order_id", "a")]).is_some());
     assert!(model.fix_for_old_row(&[("order_id", "a"), ("job_id", "none")]).is_some());
 
+    // Without the old column, a row with the placeholder waits until the fix is applied.
     model.drop_column("order_id");
     let fix = model.fix_for_old_row(&[("job_id", "none")]).unwrap();
     model.apply_fix(&fix);
@@ -491,6 +502,7 @@ fn the_warning_about_a_replaced_payload_gives_the_entry_that_accepts_null() {
 #[test]
 fn a_dropped_optional_column_holds_nothing_and_can_still_get_a_successor() {
     let mut model = Model::new();
+    // A column of this name supplies the event type, although the configuration does not name it.
     model.add("type", UNUSED);
     model.observe();
     let before = model.history.clone();
@@ -518,6 +530,8 @@ fn a_default_that_was_set_and_dropped_again_is_no_key() {
     assert!(model.fix_for_old_row(&[("job_id", "unset")]).is_some());
 }
 
+/// While the old column exists, a row may still have its key there, so the hash of the new column
+/// could select the wrong shard.
 #[test]
 fn a_new_key_column_selects_no_shard_beside_the_old_one() {
     let mut model = Model::new();
@@ -646,6 +660,8 @@ fn migrate_randomly(seed: u64, kinds: &[Migration]) -> (Model, Vec<Row>) {
     (model, rows)
 }
 
+/// A tenant is a table that matches a pattern, here `*.outbox`. It is unrelated to the field
+/// `tenant`.
 #[test]
 fn a_tenant_that_has_not_got_the_new_key_column_yet_is_held_until_former_columns_names_the_old_one()
 {

@@ -103,7 +103,7 @@ pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
 
 /// Describes a sink that is disconnected or has a blocked destination. A sink can report either
 /// before any event has failed. Returns `None` for a healthy sink, and if the whole sink is
-/// blocked, because `status` always lists such an outage as a problem.
+/// blocked, because such an outage is always listed as a problem of its own.
 pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     if sink.outage().is_some() {
         return None;

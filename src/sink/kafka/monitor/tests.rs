@@ -2,7 +2,8 @@
 //!
 //! [`MonitorFixture`] simulates a cluster with one topic, and its `take_reports` explains the
 //! labels of the reports. `send` and `acknowledge` take a partition number. `with_partitions`
-//! starts before the first lookup, and `with_open_partitions` after it.
+//! starts before the first lookup, and `with_open_partitions` after it. The fixture's `leaders` has
+//! the broker ID of each partition's leader.
 //!
 //! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT`
 //! that no broker answers lookups.

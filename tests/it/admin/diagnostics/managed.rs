@@ -126,12 +126,12 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
 async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: Server) {
     let server_settings = [("max_slot_wal_keep_size", "10GB"), ("cnpg.config_sha256", "1")];
     let mut postgres = PrivatePostgres::start(server, &server_settings).await;
-    let admin = postgres.cluster().connect("postgres").await;
+    let unused_connection = postgres.cluster().connect("postgres").await;
     // Patroni is recognized by these settings, which it passes on the command line.
     assert!(postgres.stop("fast").has_stopped);
     let arguments = ["--cluster_name=shop", "--track_commit_timestamp=off", "--wal_log_hints=on"];
     postgres.start_again_with(&arguments).await;
-    drop(admin);
+    drop(unused_connection);
 
     let standby_settings = [("primary_slot_name", "standby"), ("hot_standby_feedback", "on")];
     let admin = postgres.cluster().connect("postgres").await;
@@ -188,8 +188,8 @@ async fn a_server_that_rejects_wal_statistics_is_still_checked_and_monitored() {
     let relay = Relay::streaming(&settings).await;
     wait_for_report_without_wal_files(&relay, "listing WAL files").await;
 
-    // If the server denies the function to a role that has `pg_monitor`, granting that again would
-    // not help.
+    // The relay's role already has `pg_monitor`. If the server still denies it `pg_ls_waldir`, the
+    // report must blame the server, because granting `pg_monitor` again would not help.
     healthy.database.sql().run("REVOKE ALL ON FUNCTION pg_ls_waldir() FROM public").await;
     wait_for_report_without_wal_files(&relay, "this server does not provide them").await;
 }

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn init_names_the_role_that_can_read_parked_events_but_not_the_outbox() {
     const WARNING: &str = "is shared by the relays of this database";
-    // Roles belong to the whole server, so the test needs its own.
+    // Roles belong to the whole server, so the test needs a server of its own.
     let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "readers").await;
     let sql = database.sql();

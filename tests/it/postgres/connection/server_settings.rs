@@ -64,6 +64,7 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
                             name, day, at, span, ratio, flag)
         VALUES ('order', 'a', 'happened', '\x00ff5c27', U&'Gr\00f6\00dfe', '2026-02-03',
                 '2026-02-03T04:05:06.789Z', '1 day 2 hours', 0.1::float8 + 0.2, '\x0080')";
+    // The read-only default is meant only for the relay, so this connection turns it off.
     database.sql().run(&format!("SET default_transaction_read_only = off; {insert}")).await;
 
     let mut reader = Reader::new(&topics);
@@ -85,8 +86,8 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
         assert_eq!(found.as_deref(), Some(value), "{name}");
     }
 
-    // The WAL guard's connection reaches an age of 3 s and the walsender survives, so none of the 1
-    // s timeouts applies.
+    // The WAL guard's connection reaches an age of 3 s and the walsender survives, so none of the
+    // timeouts of 1 s applies.
     let guard_pid = wait_for_guard_pid(&database).await;
     let outlived_timeouts = format!(
         "SELECT 1 FROM pg_stat_activity WHERE pid = {guard_pid}

@@ -77,9 +77,10 @@ async fn restored_state_counts_no_row_as_processed(mut fixture: Fixture) -> Scen
     // The restored progress must not count here. So `clean` keeps event 1, and the relay refuses to
     // start because of that one row.
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1])?;
+    let exit_code = 1;
     Refusal::from_run(&fixture.settings, &[])
         .await
-        .assert_error(1, &["a copy of the database", "1 row"]);
+        .assert_error(exit_code, &["a copy of the database", "1 row"]);
     fixture.admin_command(&["recover"]);
     fixture.insert_event(2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
@@ -108,8 +109,10 @@ async fn edited_state_halts_until_it_is_accepted(fixture: Fixture) -> ScenarioRe
     fixture.run_sql("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
     fixture.admin_command(&["init"]);
     fixture.run_sql("UPDATE pgoutbox.relay SET timeline = timeline").await;
-    let refusal =
-        Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["or a manual edit"]);
+    let exit_code = 1;
+    let refusal = Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(exit_code, &["or a manual edit"]);
 
     // The fix offers to send both rows, or to trust the state with `--accept`. Only event 2 is sent
     // then, because the first `init` recorded the existing event 1 as processed.

@@ -81,7 +81,7 @@ async fn a_rollback_releases_the_claim(server: Server) {
     // This counts the SQL sessions of this database that wait for another transaction.
     let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'
                    AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database())";
-    wait_until("the copy to wait", async || {
+    wait_until("the second claim to wait", async || {
         (database.sql().value(waiting).await.unwrap() == "1").then_some(())
     })
     .await;
@@ -123,7 +123,7 @@ async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server)
     let xid_after = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
     // Reading `xid_after` takes one transaction ID, so a cleanup in a single transaction would give
     // a difference of 2.
-    assert!(xid_after - xid_before > 2, "all in one transaction");
+    assert!(xid_after - xid_before > 2, "the cleanup ran in a single transaction");
     other.run("COMMIT").await;
 
     // The 15,000 recent claims and the handler's new one remain, and none of them is expired.

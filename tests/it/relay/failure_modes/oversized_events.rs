@@ -263,7 +263,8 @@ impl Fixture {
 
     fn assert_memory_is_bounded(&self) {
         let peak = self.relay.peak_memory();
-        assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+        let peak_mib = peak / 1024 / 1024;
+        assert!(peak < MAX_MEMORY_BYTES, "the relay used too much memory: {peak_mib} MiB");
     }
 
     async fn event_id(&self, n: u32) -> String {

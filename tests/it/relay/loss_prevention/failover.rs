@@ -33,6 +33,7 @@ async fn polling_delivers_the_events_of_a_promoted_standby() {
 
     // Let the standby catch up, disconnect it, and move the primary 200 transaction IDs ahead.
     let standby_sql = standby.cluster().connect(database.name()).await;
+    // This writes a row to `other`, whose arrival shows that the standby has caught up.
     consume_xids(sql, 1).await;
     wait_until("the standby to catch up", async || standby_sql.value("SELECT n FROM other").await)
         .await;

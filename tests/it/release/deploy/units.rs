@@ -39,13 +39,13 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
 
     // `sorce` is a deliberately misspelled key.
     let (code, last_error) = run_until_failure(&settings.clone().with("sorce", "x"));
-    assert!(!systemd_restarts_after(code), "{code}");
+    assert!(!systemd_restarts_after(code), "systemd would restart after exit code {code}");
     assert!(last_error.contains("`sorce`"), "{last_error}");
 
     // Replace the password in the URL, which is `relay`, with a wrong one.
     let url = database.relay_url().replace(":relay@", ":wrong@");
     let (code, last_error) = run_until_failure(&settings.with("source.postgres.url", url));
-    assert!(systemd_restarts_after(code), "{code}");
+    assert!(systemd_restarts_after(code), "systemd would not restart after exit code {code}");
     assert!(last_error.contains("password"), "{last_error}");
 }
 
@@ -67,6 +67,7 @@ fn uncomment_setting(line: &str) -> String {
 #[test]
 fn the_packaged_configuration_is_valid_with_and_without_its_commented_out_settings() {
     let dir = TempDir::new().unwrap();
+    // The commented-out settings read their passwords from these files.
     fs::create_dir(dir.path().join("secrets")).unwrap();
     for name in ["postgres", "kafka", "rabbitmq"] {
         fs::write(dir.path().join("secrets").join(name), "x").unwrap();

@@ -33,7 +33,7 @@ async fn a_firing_alert_is_repeated_and_its_resolution_is_sent_once() {
         "{resolved}"
     );
 
-    // Cause another notification, which must not repeat the resolution.
+    // Make the alert fire again. Its notification must not repeat the earlier resolution.
     let requests_before = fixture.webhook.requests().len();
     fixture.cause_publication_gap().await;
     wait_until("the next one", async || {
@@ -92,7 +92,7 @@ async fn a_failing_receiver_is_retried() {
     relay.wait_for_log(&["alert delivery has recovered", "webhook"]).await;
     relay.wait_for_log(&["alert delivery has recovered", "alertmanager"]).await;
     let lines = relay.log().matches("cannot deliver alerts").count();
-    assert_eq!(lines, 2, "a line for each receiver: {}", relay.log());
+    assert_eq!(lines, 2, "each receiver's failure must be logged once: {}", relay.log());
 }
 
 /// The path, query, user, password and token of a receiver are sent to it, but appear in no log,

@@ -2,8 +2,8 @@
 //!
 //! `KEY` is the number of the example key.
 //!
-//! `on_tables` gives a `JobRange` the tables as they are now, and `checkpoint` moves its cursor to
-//! a row within a key.
+//! `on_tables` gives a `JobRange` the tables as they are now, with the database in which their OIDs
+//! are valid. `checkpoint` moves its cursor to a row within a key.
 
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
