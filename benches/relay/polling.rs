@@ -117,7 +117,7 @@ async fn compare_with_loop(
     }
 }
 
-/// A table, where its events go, and a relay's settings for it.
+/// A table, the topics that receive its events, and a relay's settings for it.
 struct Fixture {
     table: String,
     topics: Topics,
@@ -207,7 +207,7 @@ async fn run(
     let wal = total_wal_bytes(bench).await - wal_before;
     sender.stop().await;
     let latencies = last_phase(&consumer.finish().await);
-    assert_eq!(latencies["count"], written, "the consumer has other events");
+    assert_eq!(latencies["count"], written, "the consumer has received a wrong number of events");
     Run {
         p50: json_number(&latencies, "p50"),
         p99: json_number(&latencies, "p99"),
@@ -239,7 +239,7 @@ impl Sender {
             Self::Loop(_) => {
                 let count_unprocessed =
                     format!("SELECT count(*) FROM {} WHERE processed_at IS NULL", fixture.table);
-                wait_until("an end of the loop's rows", async || {
+                wait_until("the loop to mark all rows", async || {
                     (bench.database.sql().value(&count_unprocessed).await? == "0").then_some(())
                 })
                 .await;

@@ -1,6 +1,6 @@
 //! Measures how Avro encoding, JSON Schema validation and tracing each affect the delivery of a
 //! backlog. These are the benchmarks `schemas/…`, and their reference is the plain delivery of the
-//! same rows. A run's *reader* is the relay.
+//! same rows.
 
 use serde_json::{Value, json};
 
@@ -91,6 +91,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     assert!(!collector.requests.lock().is_empty(), "no span was exported");
 
     let rate = |runs: &[drain::Run]| median(runs.iter().map(|run| run.rows_per_second).collect());
+    // This is the relay's CPU time, in microseconds per event.
     let cpu = |runs: &[drain::Run]| {
         median(runs.iter().map(|run| run.reader_cpu_seconds * 1e6 / bench.rows as f64).collect())
     };

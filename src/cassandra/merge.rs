@@ -43,6 +43,7 @@ pub struct MergeReader {
     pub max_bytes: usize,
     /// The `LIMIT` for the next statements.
     row_limit: usize,
+    /// Decides whether a failed read is retried in smaller parts.
     splitter: ReadSplitter,
     /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the
     /// splitting of a range.
@@ -183,6 +184,7 @@ impl MergeReader {
         };
         let max_bytes_per_bucket = self.max_bytes / bucket_count;
         self.row_limit = grown.min(max_bytes_per_bucket / largest_average_row_bytes);
+        // All reads have succeeded, so the splitter's count of timeouts starts again.
         self.splitter = ReadSplitter::default();
         Ok(())
     }

@@ -4,7 +4,8 @@
 //! A row is *selected* if it matches the request. Unless the request has `--only`, the later rows
 //! of its key, its *followers*, are resent too, so that the key ends with its newest event.
 //!
-//! A request can also name stray rows. A row's offset is also its event ID.
+//! A request can also name stray rows. Those and `--only` are in `ResendRequest::extension`. A
+//! row's offset is also its event ID.
 
 use std::sync::Arc;
 

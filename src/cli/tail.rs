@@ -72,6 +72,7 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
         let tail = tokio::spawn(print_events(config, arguments));
         timeout(time_limit, tail).await
     });
+    // Do not wait for the task, which may still be blocked in such a write.
     runtime.shutdown_background();
     match ended {
         Ok(Ok(outcome)) => outcome?,

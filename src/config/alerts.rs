@@ -38,8 +38,8 @@ pub struct AlertsConfig {
 }
 
 impl AlertsConfig {
-    /// Returns the runbook of the first rule on `metric` that has one. If that rule is disabled,
-    /// its default runbook applies.
+    /// Returns the runbook of the first rule on `metric` that has one. If no effective rule has
+    /// one, the default rules are searched, even those that are disabled.
     pub fn runbook_of(&self, metric: AlertMetric) -> Option<String> {
         let defaults = AlertRule::defaults(&self.runbooks);
         let mut rules = self.rules.iter().chain(&defaults).filter(|rule| rule.metric == metric);

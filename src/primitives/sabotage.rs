@@ -132,9 +132,9 @@ pub enum Fault {
     PipelineOldRecords,
     /// Takes a Kafka delivery report without an offset as proof of delivery.
     TrustMissingOffset,
-    /// Treats an event that RabbitMQ has returned as unroutable as delivered.
+    /// Treats an event as delivered although RabbitMQ has returned it as unroutable.
     IgnoreReturn,
-    /// Treats an event that RabbitMQ has rejected with a nack as delivered.
+    /// Treats an event as delivered although RabbitMQ has rejected it with a nack.
     AcceptNack,
     /// Retries a failed event after the later events of its ordering key.
     ResendLate,
@@ -293,7 +293,8 @@ pub fn resize_interval() -> Option<std::time::Duration> {
 
 #[cfg(feature = "sabotage")]
 thread_local! {
-    /// Overrides `PGOUTBOX_SABOTAGE` on this thread, so that tests in one process can inject different faults.
+    /// Overrides `PGOUTBOX_SABOTAGE` on this thread, so that tests in one process can inject
+    /// different faults.
     pub static THREAD_FAULT: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 

@@ -98,6 +98,7 @@ impl ImportRequest<'_> {
             let has_worker_file = workers.is_some();
             let workers = workers.unwrap_or(contents.workers);
             let names: Vec<String> = workers.iter().filter_map(|it| it.name.clone()).collect();
+            // `chosen.cluster` names the Strimzi `KafkaConnect` that runs the connector, if any.
             let worker = choice::choose_worker(workers, chosen.cluster.as_deref())?;
             match (&worker, has_worker_file) {
                 (Some(_), false) => {

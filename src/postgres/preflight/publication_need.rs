@@ -12,8 +12,8 @@ use crate::postgres::replication::publication;
 use crate::postgres::store::StoredState;
 use crate::primitives::failure::Failure;
 
-/// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all
-/// tables with the OIDs `$2`.
+/// Whether the role may publish the tables with the OIDs `$2` in the publication `$1`. It must own
+/// all these tables. It must also own the publication or, if that is missing, be able to create it.
 const MAY_PUBLISH_SQL: &str = "\
 SELECT coalesce((SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = $1::text::name),
                 has_database_privilege(current_database(), 'CREATE'))

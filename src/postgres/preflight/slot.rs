@@ -75,7 +75,8 @@ pub async fn check(
         }
     };
 
-    // An invalidated slot is only a warning if the relay will recover it automatically.
+    // If the relay will recover an invalidated slot automatically, the finding is a warning instead
+    // of an error.
     let Context { config, settings, session, .. } = context;
     if let Some(lost) = start_failure.as_ref()
         && let Some(view) = view.as_ref()
@@ -159,6 +160,7 @@ pub async fn decide_start(
 /// Converts a gap into a finding, which is a warning only if an operator must act.
 pub fn gap_finding(slot: &str, gap: TableGap) -> Finding {
     let TableGap { table, rows, reason, fix, failure } = gap;
+    // If a column hold keeps the backfill waiting, the finding records which column it concerns.
     let held_column = failure.as_ref().and_then(|it| it.origin.held_column()).map(str::to_owned);
     let rows = rows.map_or("an unknown number of unprocessed rows".to_owned(), |rows| {
         counted(rows, "unprocessed row")

@@ -215,8 +215,9 @@ pub fn create_sql(name: &str, server_version: i32) -> String {
 /// and leaves no slot, and the failure names the blocking transaction. `session` is consumed,
 /// because its timeouts are changed.
 ///
-/// `record_sql` runs after the creation, in the same request and transaction, so it needs no
-/// further message from this process.
+/// `record_sql` is the caller's statement for recording that it has created the slot. It runs after
+/// the creation, in the same request and transaction, so it needs no further message from this
+/// process.
 pub async fn create(
     session: SqlSession,
     watcher: &SqlSession,
@@ -330,6 +331,7 @@ pub fn create_on_replication_connection(
         loop {
             log_timer.tick().await;
             let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
+            // `None` means that the query has failed, after which the outer loop connects again.
             while find_and_log_blockers(&watcher, &slot, pid).await.is_some() {
                 log_timer.tick().await;
             }

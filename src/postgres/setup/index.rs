@@ -120,10 +120,11 @@ impl IndexBuilder {
         if !table.is_partitioned {
             return self.create(&table.name.sql(), index, table.is_partitioned).await;
         }
+        // If an interrupted build has left an incomplete index, that one is completed instead.
         if self.incomplete_index_oid(table, index).await?.is_none() {
             self.create(&table.name.sql(), index, table.is_partitioned).await?;
         }
-        // The index of a table without partitions is valid immediately.
+        // If the partitioned table has no partitions yet, its index is valid immediately.
         let Some(root) = self.incomplete_index_oid(table, index).await? else { return Ok(()) };
         // A partition takes two iterations: one creates its index, and the next finds and attaches
         // it.

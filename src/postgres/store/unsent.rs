@@ -98,6 +98,8 @@ impl UnprocessedRows {
             None
         };
 
+        // `pending_sql` selects the unprocessed rows, except those that an unfinished round or
+        // backfill has already settled.
         let tables: Vec<_> = tables
             .iter()
             .map(|table| (Arc::clone(table), state.pending_sql(table).to_string()))

@@ -18,8 +18,8 @@
 //! reports a reset. No message is accepted until the relay has taken that report from the mailbox,
 //! because later events would overtake the earlier ones.
 //!
-//! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and
-//! carries out the actions.
+//! This module does no I/O and reads no clock. The [driver](super::driver) supplies each
+//! [`BrokerEvent`], and carries out each [`Action`].
 
 #[cfg(test)]
 mod tests;
@@ -261,6 +261,7 @@ impl PublishState {
         self.dispatch(now);
         let is_idle = self.in_flight() == 0;
         let is_blocked = self.progress_at.is_none();
+        // A withdrawal ends once nothing is in flight, unless the broker blocks the connection.
         if matches!(self.phase, Phase::Withdrawn) && is_idle && !is_blocked {
             self.open();
         }
@@ -384,8 +385,9 @@ impl PublishState {
         }
     }
 
-    /// Forgets which messages were suspected of closing the channel once the relay has stopped
-    /// retrying them, and drops the connection if the oldest confirm is overdue.
+    /// Drops the connection if the oldest confirm is overdue. Also forgets the messages that were
+    /// suspected of closing the channel, if the relay no longer retries them. `server` is the
+    /// broker's address, for the error message.
     fn on_tick(&mut self, server: &str, now: Instant) {
         self.destinations.expire_suspects(now);
 

@@ -15,6 +15,7 @@ pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     registry: PrivateRegistry,
 ) {
     let first_version_id = registry.register("order", "AVRO", &avro_schema_with_field("a")).await;
+    // The route for orders names version 1, so the relay must not use this newer version.
     registry.register("order", "AVRO", &avro_schema_with_field("a_b")).await;
     let messages = r#"syntax = "proto3"; message A { string a = 1; } message B { string b = 1; }"#;
     let protobuf_id = registry.register("payment", "PROTOBUF", messages).await;

@@ -30,7 +30,8 @@ pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
         "bearer_token": "hunter2",
         "headers": {"X-Key": "hunter2"},
-        // There are two secrets, as during a rotation. The first is arbitrary, and the receiver knows only the second.
+        // There are two secrets, as during a rotation. The first is arbitrary, and the receiver
+        // knows only the second.
         "signing_secrets": ["A".repeat(32), SIGNING_SECRET],
     }})
 }
@@ -118,7 +119,8 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
         run_pgoutbox(&outbox.settings, "check", &[]).1,
         String::from_utf8(Relay::subcommand(&outbox.settings, "config", &["show"]).stdout).unwrap(),
     ];
-    // `whsec` is the prefix of the signing secret.
+    // Each output must name the receiver's host, but no secret. `whsec` is the prefix of the
+    // signing secret.
     for text in outputs {
         assert!(
             text.contains("127.0.0.1") && !text.contains("hunter2") && !text.contains("whsec"),
@@ -303,7 +305,8 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     let settings =
         outbox.settings.clone().with("source.postgres.mode", "table").with("routes", routes);
 
-    // Set the outbox up again for polling, with a text payload and no creation time.
+    // Set the outbox up again for polling, which needs the column `xid`. It also gets a text
+    // payload and loses its creation time.
     Relay::run_command_line(
         &outbox.settings,
         &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
@@ -312,7 +315,7 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     Relay::init(&settings, &outbox.database.admin_url());
 
     // Record each request's `webhook-id`, and leave it unanswered, so that the next relay sends the
-    // event again.
+    // event again. A request whose ID cannot be recorded gets 500, so it is not delivered either.
     let (sender, mut ids) = tokio::sync::mpsc::channel(8);
     server.respond_with(move |request| {
         let webhook_id = request.headers["webhook-id"].clone();

@@ -123,8 +123,8 @@ impl Job {
                     writers_before: progress.snapshot.xmax,
                     progress,
                     repeats_keys,
-                    // `rows` is only a count for progress reports. `leftovers` applies only to a
-                    // status column, which is not modeled.
+                    // The field `rows` is only a count for progress reports. The field `leftovers`
+                    // applies only to a status column, which is not modeled.
                     rows: None,
                     leftovers: None,
                 })

@@ -54,6 +54,7 @@ pub(super) fn to_libpq_pairs(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
 
     let mode = effective_value(&pairs, "sslmode");
     if must_verify && matches!(mode, None | Some("allow" | "prefer" | "require" | "verify-ca")) {
+        // The last value of a key applies, so this overrides the weaker mode.
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
     }
     Ok(pairs)

@@ -48,7 +48,7 @@ pub(super) fn filter_condition(
         return "false".to_owned();
     }
 
-    // `rows` narrows the IDs down to exact rows, by their table and creation time.
+    // `filter.rows` narrows `filter.ids` down to exact rows, by their table and creation time.
     if let Some(rows) = rows {
         conditions.push(SelectedRow::condition(rows, table));
     }

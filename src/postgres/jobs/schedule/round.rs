@@ -124,7 +124,7 @@ pub(super) struct MovedBatch {
 impl MoveRound<'_> {
     pub(super) async fn run(&mut self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let operation = format!("moving scheduled events from `{}`", self.table.name);
-        // Only the move uses the key column.
+        // The *probe* is the query `FIND_DUE`. It needs no key column, which only the move uses.
         let no_key = "";
         let probed = session
             .query_text_rows(&operation, INDEX_SCAN_LIMITS, &self.sql(FIND_DUE, no_key))
@@ -203,8 +203,8 @@ impl MoveRound<'_> {
     /// Builds the transaction that selects a batch and moves it. It starts at `probed_position`,
     /// which [`FIND_DUE`] has returned. `lost_columns` is the SQL for the columns in which a
     /// migration has destroyed a row's value, or `None` if there can be none. `DO` blocks cannot
-    /// return values, so they leave their results in `pgoutbox.*` settings, which are initialized
-    /// first and selected last.
+    /// return values, so they leave their results in `pgoutbox.*` settings. The transaction
+    /// initializes these first, and finally selects those that the caller needs.
     ///
     /// | Setting | Meaning |
     /// |---|---|
@@ -220,6 +220,8 @@ impl MoveRound<'_> {
     fn move_sql(&self, key: &str, probed_position: &str, lost_columns: Option<&str>) -> String {
         let select = self.sql(&SELECT.replace("$probed$", probed_position), key);
         let select = select.replace("$lost_columns$", lost_columns.unwrap_or("'{}'::text[]"));
+        // `move.sql` gets the same SQL as a string. It moves nothing if a migration has since
+        // outdated that SQL, with which `select.sql` has checked the rows.
         let checked = lost_columns.map_or_else(|| "NULL".to_owned(), literal);
         let move_rows = self.sql(MOVE, key).replace("$checked_lost_columns$", &checked);
         format!(

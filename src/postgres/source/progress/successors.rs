@@ -103,6 +103,7 @@ impl Successors {
     /// its name before. A row of that relation follows all their replacements.
     fn lineage(&self, relation: u32) -> BTreeSet<u32> {
         let newest = self.tables.values().find(|it| it.table.member_oids.contains(&relation));
+        // The limit ends the iteration even if the predecessors form a cycle.
         iter::successors(newest, |it| self.tables.get(&it.predecessor))
             .take(self.tables.len())
             .map(|it| it.table.oid)

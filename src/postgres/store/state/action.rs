@@ -15,7 +15,7 @@ pub enum SessionAction {
     Stream,
     /// Stream what the slot retains, and then switch to polling.
     Drain,
-    /// Read pinned tables while the slot retains everything later.
+    /// Read pinned tables while the slot retains all later changes.
     Backfill,
     /// Poll the tables. A relay in WAL mode does this only until it has a new slot.
     Poll,
@@ -52,6 +52,7 @@ impl State {
         } else {
             self.edit_pin(oid, |pin| {
                 pin.target = Some(target);
+                // Forget the failure of an earlier read, if there was one.
                 pin.error = None;
             });
         }

@@ -1,7 +1,7 @@
 //! Keeps the events of one blocked key that wait in memory, until they are retried or written to
 //! the store.
 //!
-//! Events can come back from a sink in any order, so each is inserted at its place in commit order.
+//! Events can come back from a sink in any order, so each insertion restores the commit order.
 
 use std::collections::VecDeque;
 

@@ -136,6 +136,7 @@ fn parked_events_count_as_undelivered() {
         let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..streaming_relay() };
         history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
     };
+    // The first reading starts the time for which the events have waited.
     read_at(0.0);
     let readings = read_at(60.0);
     assert_value(&readings, M::SecondsSinceDelivery, 60.0);
@@ -306,8 +307,8 @@ fn refund_obstacle() -> ObstacleStatus {
     }
 }
 
-/// Returns the status of a parking table that holds `events` of at most 200 events, in 12 KiB of at
-/// most 1 GiB. Its only obstacle is [`refund_obstacle`].
+/// Returns the status of a parking table that holds this many `events` in 12 KiB. Its limits are
+/// 200 events and 1 GiB. Its only obstacle is [`refund_obstacle`].
 fn parked(events: u64) -> ParkedStatus {
     ParkedStatus {
         events,
@@ -413,7 +414,9 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
 
 #[test]
 fn the_lag_alert_removes_only_the_awaited_database_standbys() {
-    // A disconnected standby has no lag.
+    // The fix removes the disconnected standbys, whose lag is `None`, from
+    // `synchronized_standby_slots`. If all are connected, it removes the one that is furthest
+    // behind. The lags are in bytes, and `remaining` lists the standbys that stay in the setting.
     for (lag_of_b, lag_of_c, remaining) in
         [(None, Some(900), "a, c"), (None, None, "a"), (Some(8), Some(900), "a, b")]
     {
@@ -614,6 +617,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     assert_eq!(details, ["no order column"]);
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
 
+    // While the monitor fails, the number of gaps is unknown.
     slot.lag.failure = Some("timed out".to_owned());
     assert_eq!(readings_of(streaming_relay(), slot).rule_value(M::ManualTableGaps), None);
 }

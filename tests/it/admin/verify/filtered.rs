@@ -1,7 +1,7 @@
 //! Tests a publication with an intentional row filter and column list. The rows that it filters out
 //! are not events, so streaming, `resend`, `verify`, `recover` and polling must all ignore them.
 //!
-//! `create_outbox` creates a publication, and a table with the columns listed below and
+//! `create_outbox` creates a publication, and a table with the test's published `columns` and
 //! `created_at`. A `Reader` keeps all records that it has read, so its counts are totals.
 
 use super::*;
@@ -33,7 +33,7 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     let published = "SELECT array_length(attnames, 1) || rowfilter FROM pg_publication_tables";
     let before = sql.value(published).await;
     Relay::init(&settings, &database.admin_url());
-    assert_eq!(sql.value(published).await, before, "`init` leaves it alone");
+    assert_eq!(sql.value(published).await, before, "`init` has changed the publication");
     let check = Relay::command(&settings, "check", &[]);
     let check = String::from_utf8_lossy(&check.stdout).into_owned();
     let words = "`public.outbox` is published only where ((aggregate_id <> 'ping'::text) OR";
@@ -80,6 +80,7 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
     // The topic now has three streamed records, three resent ones, and event 7.
     reader.read_count(7);
+    // Stop the relay only once it has finished the backfill and streams from its new slot.
     wait_until("the slot to be read", async || database.walsender().await.map(drop)).await;
     assert!(relay.terminate().await.success());
 
@@ -93,5 +94,5 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
         records.last().is_some_and(|it| it.text() == "{\"n\": 11}")
     });
     assert_eq!(deduplicated_texts(reader.read_to_end()), payloads(&[1, 3, 5, 7, 9, 11]));
-    relay.wait_status("no row to wait", |status| status["monitor"]["unsent_events"] == 0).await;
+    relay.wait_status("no unsent rows", |status| status["monitor"]["unsent_events"] == 0).await;
 }

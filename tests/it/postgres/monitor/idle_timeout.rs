@@ -10,6 +10,7 @@ use crate::support::{Server, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_relay_keeps_its_slot_or_forecasts_the_timeout() {
+    // The value -1 lifts the limit on retained WAL, so only the idle timeout can cause a forecast.
     let settings = [
         ("idle_replication_slot_timeout", "2s"),
         ("checkpoint_timeout", "1d"),
@@ -19,7 +20,9 @@ async fn a_waiting_relay_keeps_its_slot_or_forecasts_the_timeout() {
     let sql = fixture.database.sql();
     let positions = "SELECT confirmed_flush_lsn, restart_lsn FROM pg_replication_slots";
     let initial_positions = sql.rows(positions).await;
-    fixture.write_wal(1000).await;
+    // Write WAL to which the slot could advance, so that the test would notice if it did.
+    let wal_bytes = 1000;
+    fixture.write_wal(wal_bytes).await;
 
     // The idle time restarts again and again, but the slot does not move, and nothing is forecast.
     for _ in 0..2 {
@@ -41,6 +44,7 @@ async fn a_waiting_relay_keeps_its_slot_or_forecasts_the_timeout() {
     let (cause, fix) = warning.rsplit_once("; fix: ").unwrap();
     assert!(cause.contains("`idle_replication_slot_timeout`"), "{warning}");
 
+    // Run the SQL statements that the fix has between backticks.
     for statement in fix.split('`').skip(1).step_by(2).flat_map(|code| code.split(';')) {
         sql.run(statement).await;
     }

@@ -25,7 +25,7 @@ async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
     // The lag metrics must disappear, because their outdated values could suggest that there is no
     // lag.
     for name in ["confirmed_lag_bytes", "lag_seconds", "retained_wal_bytes"] {
-        wait_until("no figure that nobody knows", async || {
+        wait_until("the lag metric to disappear", async || {
             let value = fixture.relay.metric(&format!("pgoutbox_slot_{name}"), &[]).await;
             value.is_none().then_some(())
         })
@@ -42,7 +42,7 @@ async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
     assert!(after_outage["looked_at"].as_str() > during_outage["looked_at"].as_str());
     assert_eq!(fixture.relay.metric("pgoutbox_monitor_up", &[]).await, Some(1.0));
     let warning_count = fixture.relay.log().matches("slot monitoring").count();
-    assert_eq!(warning_count, 1, "once for one outage");
+    assert_eq!(warning_count, 1, "the outage was not logged exactly once");
 }
 
 /// The monitor keeps its connection if it cannot get a new one, and renews it once it can.
@@ -73,6 +73,7 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     })
     .await;
 
+    // The samples on the kept connection are current: they show the WAL of a new event.
     let before = wait_report(&relay, "a sample", |_| true).await;
     let event_number = 1;
     database.insert("order", "1", event_number).await;

@@ -82,7 +82,7 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
     reader.read_count(18);
 
     let records = reader.read_to_end();
-    assert_eq!(records.len(), 18, "nothing is sent twice");
+    assert_eq!(records.len(), 18, "an event was sent twice");
     let records_of_b = records.iter().filter(|record| record.key.as_deref() == Some(b"b"));
     let expected_payloads: Vec<_> = (0..=6).map(|n| format!("{{\"n\": {n}}}")).collect();
     assert_eq!(records_of_b.map(Record::text).collect::<Vec<_>>(), expected_payloads);
@@ -109,7 +109,7 @@ async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
         reader.read_count(2 * count + 2);
     }
     let records = reader.read_to_end();
-    assert_eq!(deduplicated_texts(records).len(), records.len(), "nothing is sent twice");
+    assert_eq!(deduplicated_texts(records).len(), records.len(), "an event was sent twice");
 }
 
 /// The relay halts with a GRANT statement as its fix, and resumes without a restart once that has

@@ -29,6 +29,7 @@ async fn an_update_or_a_rename_does_not_count_as_a_delivery(
         expect_equal(&wait.whole_log().contains("timed out"), &true)?;
     }
 
+    // The row is still undelivered, so `wait` must also fail once its table has another name.
     fixture.run_sql("ALTER TABLE outbox RENAME TO renamed").await;
     expect_timeout_with_cause(&fixture.settings, "was renamed").await
 }
@@ -55,8 +56,8 @@ async fn a_timeout_names_its_cause(fixture: Fixture) -> ScenarioResult {
 
 /// Repeats `pgoutbox wait` until its error names `cause`. Every attempt must exit with code 1.
 ///
-/// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and 3
-/// s for its own diagnosis.
+/// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and
+/// 3 s for its own diagnosis.
 async fn expect_timeout_with_cause(settings: &Settings, cause: &str) -> ScenarioResult {
     wait_until(cause, async || {
         let output = Relay::command(settings, "wait", &["--timeout", "0s"]);

@@ -40,6 +40,7 @@ async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: S
     fixture.insert(1..=3).await;
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox DETACH PARTITION later").await;
+    // This partition takes the place of `later`, so that event 4 can be inserted below.
     sql.run("CREATE TABLE last PARTITION OF outbox DEFAULT").await;
     fixture.publish_via_root(true).await;
 
@@ -51,9 +52,9 @@ async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: S
     assert!(fixture.database.confirmed().await.unwrap() < end);
     relay.kill();
 
-    // To deliver the rows, follow the fix: run its last command, and configure the former partition
-    // as a table. The command is put between backticks again, because `apply_fix` looks for
-    // them.
+    // To deliver the rows, follow the fix: run its last command, which publishes the former
+    // partition, and configure that partition as a table. The command is put between backticks
+    // again, because `apply_fix` looks for them.
     let fix = code_spans(status["fix"].as_str().unwrap());
     fixture.apply_fix(&format!("`{}`", fix.last().unwrap())).await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.later"}]);
@@ -123,6 +124,7 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
     let status_updates = 3;
     fixture.database.check_during_status_updates(status_updates, assert_slot_not_advanced).await;
 
+    // The slot misses this row, because its table is published again only afterwards.
     sql.run("INSERT INTO other (aggregate_type, aggregate_id, type) VALUES ('order', 'b', 'x')")
         .await;
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE other")).await;

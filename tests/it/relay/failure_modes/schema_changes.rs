@@ -39,7 +39,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     // The six events have five commits, because events 3 and 4 share a transaction. Transactions
     // with only DDL are not listed.
     let [_, _, _, fifth_event_end, sixth_event_end] = database.commit_end_lsns().await[..] else {
-        panic!("five commits")
+        panic!("the witness slot does not have exactly five commits")
     };
 
     let mut relay = Relay::start(&settings);

@@ -33,6 +33,7 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     let database = Database::create_on(&postgres.cluster(), "migration").await;
     let sql = database.sql();
     let migration = database.connect().await;
+    // This is only the role's default, which the relay overrides with its own lock timeouts.
     sql.run(&format!("ALTER ROLE {} SET lock_timeout = '100ms'", database.name())).await;
     for table in ["tenant_a", "tenant_b"] {
         sql.run(&format!(
@@ -55,7 +56,7 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     assert!(relay.terminate().await.success());
 
     migration.run(end_sql).await;
-    // The command must succeed, and must keep the undelivered row `before`.
+    // `pgoutbox clean` must succeed, and must keep the undelivered row `before`.
     assert!(try_clean(&database, &settings));
     assert_eq!(count_rows(&database, "tenant_b").await, 1);
 
@@ -71,6 +72,7 @@ async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Ser
         ))
         .await;
     }
+    // `init` does not know this table, which does not match the pattern yet, so grant it here.
     sql.run(&format!("GRANT SELECT ON staged TO {}", database.name())).await;
     let relay = init_and_start_relay(
         &database,

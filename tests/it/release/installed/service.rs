@@ -84,6 +84,8 @@ async fn the_service_waits_for_an_unavailable_database_and_a_missing_topic() {
         fixture.server.start_again().await;
         fixture.database.reconnect().await;
 
+        // The relay now reads event 1, and waits for its topic. No process may have exited by the
+        // time that the events are delivered.
         fixture.machine.wait_for_log("UNKNOWN_TOPIC_OR_PART").await;
         fixture.topics.create("order", 1, 1, &[]).await;
         fixture.insert_and_wait_for_delivery(2).await;

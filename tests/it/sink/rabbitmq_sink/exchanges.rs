@@ -1,8 +1,7 @@
 //! Tests that a missing (404) or forbidden (403) exchange holds back only its own events.
 //!
 //! A publish to such an exchange closes the sink's channel, which the driver counts in `resets`.
-//! The sink's later attempts to use the exchange must not close that channel again, which is what
-//! the assertion message "trials harm nobody" means.
+//! The sink's later attempts to use the exchange must not close that channel again.
 //!
 //! Two tests spread 2,000 events with `exchange_for`. The 200 whose number ends in 3 go to the
 //! faulty exchange `invoices`, and the other 1,800 must be acknowledged regardless.
@@ -36,7 +35,7 @@ async fn a_probe_finds_that_a_configured_exchange_is_missing(version: RabbitVers
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("declare exchange")));
     let driver = setup::start_with_config(&config, &[EXCHANGE, "", "amq.topic"])
         .await
-        .expect("all are there");
+        .expect("the sink did not start, although all these exchanges exist");
     driver.stop().await;
 }
 
@@ -45,7 +44,7 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
     rabbit.create_layout(QueueKind::Quorum);
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
-    driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
+    driver.run_until("the other events", |driver| driver.acked.len() >= 1800).await;
     // The sink tests the missing exchange on a separate channel, so that result can arrive after
     // all those acknowledgements.
     driver.run_until("a 404", |driver| driver.returned_count("404") > 0).await;
@@ -61,12 +60,12 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
 
     driver.push((2000..4000).map(|number| event_to(EXCHANGE, number)));
     // All 2,000 new events are acknowledged, in addition to the earlier 1,800.
-    driver.run_until("later ones flow", |driver| driver.acked.len() >= 3800).await;
+    driver.run_until("the later events", |driver| driver.acked.len() >= 3800).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
     driver.run_until_settled().await;
-    assert_eq!(driver.resets, resets, "trials harm nobody");
+    assert_eq!(driver.resets, resets, "a retry has closed the channel again");
     let mut reader = RabbitReader::new(&rabbit, &["payment"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
     driver.stop().await;
@@ -83,7 +82,7 @@ async fn an_exchange_deleted_while_in_use_is_reported_and_resumes_when_recreated
 
     rabbit.delete_exchange(EXCHANGE);
     driver.push((100..200).map(|number| event_to(EXCHANGE, number)));
-    driver.run_until("it is told", |driver| driver.returned_count("404") > 0).await;
+    driver.run_until("a 404", |driver| driver.returned_count("404") > 0).await;
 
     rabbit.create_layout(QueueKind::Classic);
     driver.run_until_settled().await;
@@ -103,15 +102,15 @@ async fn an_exchange_without_write_permission_holds_back_only_its_own_events(
 
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
-    driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
-    driver.run_until("it is told", |driver| driver.returned_count("403") > 0).await;
-    assert!(driver.resets <= 1, "the channel is closed once: {}", driver.resets);
-    let refused = driver.returned.iter().find(|returned| returned.code == "403").expect("one");
+    driver.run_until("the other events", |driver| driver.acked.len() >= 1800).await;
+    driver.run_until("a 403", |driver| driver.returned_count("403") > 0).await;
+    assert!(driver.resets <= 1, "the channel was closed {} times", driver.resets);
+    let refused = driver.returned.iter().find(|returned| returned.code == "403").expect("no 403");
     assert_eq!((refused.id % 10, refused.failure.class()), (3, FailureClass::Fixable));
 
     rabbit.allow_writing(".*");
     driver.run_until_settled().await;
-    assert_eq!(driver.resets, 1, "trials harm nobody");
+    assert_eq!(driver.resets, 1, "a retry has closed the channel again");
     driver.stop().await;
 }
 
@@ -153,7 +152,7 @@ async fn the_fix_for_a_forbidden_exchange_matches_the_cause(version: RabbitVersi
     for (exchange, fix) in [("internal", "not internal"), ("restricted", "set_topic_permissions")] {
         let mut driver = setup::start(rabbit.relay_url()).await;
         driver.push([event_to(exchange, 0)]);
-        driver.run_until("it is refused", |driver| driver.returned_count("403") > 0).await;
+        driver.run_until("a 403", |driver| driver.returned_count("403") > 0).await;
         let failure = &driver.returned[0].failure;
         assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
         driver.stop().await;
@@ -170,7 +169,7 @@ async fn a_missing_exchange_is_retried_immediately_on_request(version: RabbitVer
     driver.push([event_to("invoices", 0)]);
     // The driver retries every 100 ms, so 30 failures give the sink's backoff for this exchange
     // about 3 s to grow.
-    driver.run_until("pauses have grown", |driver| driver.returned_count("404") >= 30).await;
+    driver.run_until("30 failed attempts", |driver| driver.returned_count("404") >= 30).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");

@@ -9,6 +9,7 @@ pub(super) const KEY: i64 = 7;
 pub(super) fn key() -> ResendKey {
     ResendKey {
         key: KEY,
+        // This is the core's hash of the same key, and is arbitrary too.
         ordering_key: Some(70),
         // These are the values of the key's columns.
         parts: vec![Some("a".to_owned())],

@@ -39,12 +39,13 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
         "{reason}"
     );
     assert!(status["fix"].as_str().unwrap().contains("declare exchange --name=gone"), "{status}");
+    // A halted relay still passes its liveness probe.
     let (http_status, _body) = relay.get("/livez").await.unwrap();
     assert_eq!(http_status, 200);
 
     // The five other events arrive, but the fourth transaction stays unconfirmed.
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
-    reader.read_until("its neighbours", |read| deduplicated(read).len() >= 5).await;
+    reader.read_until("the other events", |read| deduplicated(read).len() >= 5).await;
     // `commit_end_lsns` has the end of each transaction in commit order, so index 3 belongs to
     // event 4.
     let end = database.commit_end_lsns().await[3];
