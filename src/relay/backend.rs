@@ -53,8 +53,8 @@ pub trait Backend {
     /// Returns whether no process is reading the stream, and the server retains more WAL for it
     /// than `wal_budget` allows.
     ///
-    /// A relay whose only sink cannot connect normally leaves the stream to another instance. If
-    /// this returns `true`, it starts anyway, so that it can park events and release the WAL.
+    /// Normally, a relay leaves the stream to another instance if its only sink cannot connect. If
+    /// this returns `true`, the relay starts anyway, to park events and release the WAL.
     /// The default suits a database that retains no log for the relay.
     async fn is_over_budget(&self, _config: &Config) -> Result<bool, Failure> {
         Ok(false)

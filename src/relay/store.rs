@@ -123,9 +123,9 @@ pub struct SessionStart {
     /// table may have unread rows that are older than its parked events, and a retry would
     /// overtake those rows.
     pub deferred_tables: HashSet<(String, String)>,
-    /// For each table, how often `pgoutbox recover` has had its processed rows sent again. Sinks
-    /// include the count in their deduplication IDs, so that receivers do not discard those
-    /// events as duplicates.
+    /// For each table, how many times `pgoutbox recover` has asked to send the table's processed
+    /// rows again. Sinks include the count in their deduplication IDs, so that receivers do not
+    /// discard those events as duplicates.
     pub recoveries: Recoveries,
 }
 

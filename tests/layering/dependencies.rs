@@ -176,6 +176,7 @@ fn a_use_of_a_later_module_is_detected() {
         "use super::high::Thing;",
         "fn f() -> crate::high::Thing {}",
         "use crate::{low::{A as B, C}, high::D,\n};",
+        // After an inline module has ended, `super` is the parent of the file again.
         "mod tests {} use super::high;",
     ] {
         assert_eq!(
@@ -203,6 +204,7 @@ fn an_unlisted_module_is_detected() {
 
 #[test]
 fn a_module_may_use_itself_and_earlier_ones() {
+    // Neither a submodule of `low` that is named `high`, nor a link in a comment, uses that layer.
     assert_no_violations(&violations_in("", "middle", "use crate::{low::high, middle::part};"));
     assert_no_violations(&violations_in(
         "",

@@ -75,7 +75,7 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     for line in io::stdin().lines() {
         let numbers: Vec<u64> = line.unwrap().split(' ').map(|it| it.parse().unwrap()).collect();
         let [count, bytes, events_per_burst, rate] = numbers[..] else {
-            panic!("COUNT BYTES SIZE RATE")
+            panic!("expected COUNT BYTES EVENTS_PER_BURST RATE")
         };
         let started_at = Instant::now();
         let text = "0".repeat(usize::try_from(bytes).unwrap() - PAYLOAD_OVERHEAD_BYTES);

@@ -50,8 +50,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![login::check_for_stream(context).await];
-    // Override only the statement timeout, so that the server also abandons a check that takes too
-    // long.
+    // Set the statement timeout, so that the server also abandons a check that takes too long. The
+    // other limits stay as they are.
     let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
@@ -63,6 +63,7 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
     run_check(&mut findings, "retention of WAL", wal::check_retention(context, slot)).await;
     run_check(&mut findings, "volume of WAL", wal::check_volume_path(context)).await;
     run_check(&mut findings, "outage settings", outage::check(context)).await;
+    // This looks for large transactions that decoding has spilled to the server's disk.
     run_check(&mut findings, "decoding", spill::check(context)).await;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
     run_check(&mut findings, "tables", table::check(context)).await;
@@ -90,6 +91,7 @@ pub(super) async fn check_polling_mode(
     if let Some(view) = pending_drain {
         findings.push(Box::pin(drain::check(context, view)).await);
     }
+    // The relay's own slot does not count as abandoned while it has yet to be drained.
     let must_drain_slot = pending_drain.is_some();
     let slot = None;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
@@ -99,6 +101,7 @@ pub(super) async fn check_polling_mode(
 
 /// Runs the remaining checks, which are the same in both source modes.
 pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
+    // This warns that a polling relay ignores the setting `origin: none`.
     let mut findings = Vec::from_iter(origin::ignored_filter_warning(&context.config.source));
     run_check(&mut findings, "time zone", local_time::check(context)).await;
     run_check(&mut findings, "due time", check_due_times(context)).await;
@@ -130,6 +133,7 @@ async fn run_check(
 }
 
 fn not_checked_warning(subject: &str, failure: &Failure) -> Finding {
+    // The message follows the subject, and reads "is not checked: …".
     let verb = "is";
     Finding::not_checked(subject, verb, failure)
 }

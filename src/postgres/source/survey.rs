@@ -42,8 +42,8 @@ struct SurveyJob {
 }
 
 impl Surveys {
-    /// Creates an empty set of surveys, which notify `changed` of new outcomes. A survey fails
-    /// after a restart or failover of the server.
+    /// Creates an empty set of surveys, which notify `changed` of new outcomes. A survey fails if
+    /// the server has restarted or failed over, so that it no longer matches `server_run`.
     pub fn new(
         settings: &Settings,
         application_name: &str,
@@ -97,6 +97,7 @@ impl Surveys {
                     job
                 }
             };
+            // If a failed survey has just started over, this call still returns its failure.
             outcomes.push((Arc::clone(&job.request.table), outcome));
             self.jobs.insert(job.request.table.oid, job);
         }

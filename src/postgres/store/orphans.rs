@@ -14,9 +14,10 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     };
     let belongs_to_set = is_any_of(&ExtraRowKind::PER_SET);
     let belongs_to_relay = is_any_of(&ExtraRowKind::PER_RELAY);
-    // An extra row belongs either to a set of shards or to one relay, whose name is the part of its
-    // `slot` before the first `/`. A shard stores its set name in the JSON of the column `resend`.
-    // For a relay without shards, the set name is its slot.
+    // An extra row belongs either to a set of shards or to one relay. The row's `slot` has that
+    // owner's name before the first `/`. A shard stores its set name in the JSON of the column
+    // `resend`, and `to_jsonb` avoids an error if the table lacks that column. For a relay without
+    // shards, the set name is its slot.
     format!(
         "CASE WHEN {belongs_to_set} THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member
@@ -26,8 +27,8 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     )
 }
 
-/// Empties the rows that the `drop` of an earlier release has left behind. The relay's role lacks
-/// `DELETE`, so this only clears the column `polled`, which holds their content.
+/// Empties the extra rows that the `drop` of an earlier release has left behind. The relay's role
+/// lacks `DELETE`, so this only clears the column `polled`, which holds their content.
 pub(super) async fn clear(session: &SqlSession) -> Result<(), Failure> {
     let context = "clearing unused rows of `pgoutbox.relay`";
     let is_orphan = is_orphan_sql(/* is_leaving */ "false");

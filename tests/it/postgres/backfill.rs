@@ -95,6 +95,7 @@ async fn existing_rows_are_sent_once(server: Server) {
     fixture.insert(1..=20).await;
     fixture.init(&["--existing", "send"]);
     let _relay = Relay::streaming(&fixture.settings).await;
+    // Wait until the relay has moved on to its slot, so that the next events come from the WAL.
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     fixture.insert(21..=40).await;
     let history = load.stop().await;
@@ -125,7 +126,8 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
     relay.wait_state("halted").await;
     assert!(!relay.log().contains("slot creation started"));
 
-    // Once that limit is removed, the backfill finishes, and the stream starts at a valid LSN.
+    // Once the topic accepts past timestamps, the backfill finishes, and the stream starts at a
+    // valid LSN.
     fixture.topics.configure("order", &[]).await;
     let line = relay.wait_for_log(&["replication started"]).await;
     assert!(!line.contains(r#""from":"0/0""#), "{line}");

@@ -1,5 +1,5 @@
 //! Tests `pgoutbox pause` and `pgoutbox resume` with real relays. The simulation covers rejections
-//! and full parking during a pause.
+//! and a full store of parked events during a pause.
 //!
 //! | Submodule | Tests |
 //! |---|---|
@@ -85,8 +85,8 @@ impl Fixture {
         message
     }
 
-    /// Asserts that `billing` has received nothing, resumes every sink, and waits until it has
-    /// received `numbers`.
+    /// Asserts that `billing` has received nothing, resumes every sink, and waits until `billing`
+    /// has received `numbers`.
     async fn assert_delivered_only_after_resume(&self, numbers: &[u64]) {
         assert!(self.billing.requests().is_empty(), "{:?}", self.billing.requests());
         self.run("pgoutbox resume");

@@ -119,6 +119,7 @@ fn a_partition_that_varies_within_a_key_gets_a_warning() {
 fn a_suggested_ordering_key_has_only_columns_of_the_table() {
     let topic_route = "{sink: k, topic: '${topic}', key: null}";
     let key_route = "{sink: k, topic: t, key: '${topic}'}";
+    // Returns the end of the warning: the suggested `order_by` list and its closing backtick.
     let suggestion = |columns, route| {
         let warning = warnings_with_columns(Some(columns), NO_TABLE_SETTINGS, route).pop()?;
         let (_, order_by) = warning.split_once("`order_by: ")?;

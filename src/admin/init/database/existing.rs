@@ -86,8 +86,8 @@ impl ExistingRows {
                     let progress = Progress { baseline, ..self.cutoff.clone() };
                     TableEntry::new(table, progress, relay_exists.then_some(new_table_pin))
                 }
-                // The existing rows that match the condition are backfilled. It does not restrict
-                // later rows.
+                // The existing rows that match the condition are backfilled. The condition does not
+                // restrict later rows.
                 Some(condition) => {
                     let selections =
                         vec![Selection::new(table, condition.clone(), Some(self.cutoff.clone()))];
@@ -178,6 +178,8 @@ impl Init<'_> {
         existing.should_backfill = if existing.has_rows {
             self.choose_backfill(&row_counts, backfill)?
         } else {
+            // Without rows, only the operator's own `--existing send` requests a backfill, and an
+            // override in `backfill` does not.
             self.options.backfill == Some(true)
         };
         for (table, rows) in &row_counts {

@@ -64,6 +64,8 @@ impl Poller {
 
         let oid = table.oid;
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
+        // This says how far the relay has caught up with the table's migrations. Polling by a
+        // status column has no snapshot to derive that from, so the entry stores it.
         let caught_up_xid = self.feed.ledger.owner.state().caught_up_xid(table);
         self.feed.ledger.record(move |state| {
             // Setting `entry.mark` completes the adoption. From then on, the table no longer

@@ -27,7 +27,8 @@ const LIMITS: Limits =
 const SHARED_SESSION_ERRORS: [SqlState; 2] =
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT];
 
-/// The prepared statements of one connection. It must be reset after a reconnect.
+/// The filter's record of the statements that it has prepared on one connection. It must be reset
+/// after a reconnect.
 #[derive(Debug, Default)]
 pub(super) struct Prefilter {
     /// Whether the connection reaches the server without a pooler. It is `None` until that is
@@ -56,8 +57,8 @@ impl Prefilter {
             return Ok(idle);
         }
 
-        // The list never shrinks, because the server keeps the statements of chunks that are no
-        // longer used.
+        // `self.prepared` never shrinks, because the server keeps the statements of chunks that are
+        // no longer used.
         let chunk_count = tables.len().div_ceil(TABLES_PER_STATEMENT);
         if self.prepared.len() < chunk_count {
             self.prepared.resize(chunk_count, None);

@@ -101,9 +101,9 @@ impl BackfillOverlap {
 }
 
 /// Lets the reader notice when it is about to rewind a key, by sending a row that is no newer than
-/// its table's latest backfill. Before it sends such a row, the stored state must record a higher
-/// [`GapStage`]: `Rewound` if the slot will also send the key's later rows, or `MustRepeat` if it
-/// may lack them, so that the backfill must be repeated.
+/// its table's latest backfill. Before such a row is sent, the stored state must record a higher
+/// [`GapStage`]: `Rewound` if the slot will also send the key's later rows, or `MustRepeat` if the
+/// slot may lack them, so that the backfill must be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
@@ -112,8 +112,8 @@ pub(super) struct GapWatch {
     /// again. The reader therefore cannot assume that a row with a known digest will be
     /// suppressed.
     pub(super) is_nested: bool,
-    /// The ID of the transaction that published the table again, if a change of the publication
-    /// caused the gap.
+    /// The ID of the transaction that added the table to the publication again, if a change of
+    /// the publication caused the gap.
     closed_by: Option<u64>,
     /// The snapshot up to which the table was backfilled.
     backfilled: PgSnapshot,

@@ -27,8 +27,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::source::Change;
 
-/// How long to wait for a streamed transaction to become visible. It may itself be waiting for a
-/// synchronous standby.
+/// How long to wait until snapshots see a transaction that the slot has already sent. Its commit
+/// may still be waiting for a synchronous standby.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -41,8 +41,8 @@ pub struct StreamState {
     forwarded: Lsn,
     /// The latest position that was reported to the server.
     flushed: Lsn,
-    /// The OIDs of the relations of which no row has passed the gate since their last Relation
-    /// message.
+    /// The OIDs of the relations that have had a Relation message, and whose next row has yet to
+    /// pass the gate.
     unchecked: BTreeSet<u32>,
     overlap: BackfillOverlap,
     /// The state of the large transactions that protocol 2 streams in blocks.

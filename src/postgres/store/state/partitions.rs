@@ -1,9 +1,9 @@
 //! Preserves the progress of a polled partition that is detached from its table.
 //!
-//! If a configured pattern matches the partition's name, it then becomes an outbox table of its
-//! own, and all its rows would be sent again. So the parent's entry in the state lists such
-//! partitions by OID, in [`TableEntry::partitions`]. The value is `None` while the parent's
-//! progress holds for the partition, and otherwise the progress at which the partition left.
+//! A detached partition whose name matches a configured pattern becomes an outbox table of its own,
+//! and all its rows would be sent again. So the parent's entry in the state lists such partitions
+//! by OID, in [`TableEntry::partitions`]. Each OID maps to `None` while the parent's progress holds
+//! for the partition, and otherwise to the progress at which the partition left.
 //!
 //! A table that is polled by its status column (`mark`) does not need this, because the rows carry
 //! their own status.

@@ -29,8 +29,8 @@ impl Parker {
                 if queues.must_recall(unsettled.queue(), unsettled.origin, unsettled.place) {
                     return true;
                 }
-                // A resent event is also recalled if the resend has paused its key, or no longer
-                // wants the event.
+                // A resent event is also recalled if the resend has stopped sending its key, or no
+                // longer wants the event.
                 let Origin::Resent(ticket) = unsettled.origin else { return false };
                 resend.must_withhold(ticket, unsettled.event.ordering_key)
             };
@@ -95,9 +95,9 @@ impl Parker {
     /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After`
     /// has ended.
     ///
-    /// It also frees the window from a hanging broker. Under WAL pressure, or if a sink has over a
-    /// quarter of a full window, that sink's client gives back the timed-out events of its
-    /// stalled partitions, so that they can be parked.
+    /// It also frees the window from a hanging broker. A sink's client gives back the timed-out
+    /// events of its stalled partitions, so that they can be parked. It does so under WAL pressure,
+    /// or if the window is full and over a quarter of the events in it are that sink's.
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
         let is_half_full = self.is_half_full(cx);
@@ -112,8 +112,8 @@ impl Parker {
                 sink.sink.withdraw_stalled();
             }
 
-            // A sink is *saturated* if its events fill most of the window. The status reports it as
-            // slow if that lasts.
+            // A sink is *saturated* if the window is at least half full, and most of the events in
+            // it are this sink's. The status reports the sink as slow if that lasts.
             let is_saturated = is_half_full && sink.unsettled_count() > total / 2;
             sink.set_saturated(is_saturated, cx.now.instant);
 

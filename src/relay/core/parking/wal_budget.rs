@@ -23,8 +23,8 @@ impl Parker {
         // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
         // The pressure ends once the destination of the event that started it has recovered, or its
-        // sink is gone. As proof of a recovery, the sink must have acknowledged an event
-        // since then, which its circuit breakers keep track of.
+        // sink is gone. As proof of a recovery, the sink must have acknowledged an event since the
+        // pressure began. Its circuit breakers keep the time of the last acknowledgement.
         pressure.end_if(|event, began_at| {
             let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
             let Some(sink) = sink else { return true };
@@ -73,8 +73,8 @@ impl Parker {
             Some((sink, held.id.clone(), held.destination.clone()))
         })?;
 
-        // Estimate how long the destination has been unavailable, from the oldest cause that says
-        // so. If no key waits yet, the age is zero.
+        // Estimate how long the destination has been unavailable, from the oldest failure group
+        // that waits for it because of that. If there is no such group yet, the time is zero.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
             let causes = self.queues.groups.failing_causes(sink.index);
             let outages = causes.filter(|cause| {

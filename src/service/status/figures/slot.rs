@@ -1,9 +1,9 @@
 //! Defines the alert metrics of the replication slot, its server and the monitor.
 //!
-//! A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
-//! `managed` service that hosts the server, such as Amazon RDS. The remedy `limit_wal` advises
-//! setting `max_slot_wal_keep_size`, and `retain_more_wal` advises raising it. `stream_name` names
-//! the slot for a message.
+//! A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the cloud
+//! service that hosts the server (`monitor.managed`), such as Amazon RDS. The remedy `limit_wal`
+//! advises setting `max_slot_wal_keep_size`, and `retain_more_wal` advises raising it.
+//! `relay.stream_name()` names the slot for a message.
 
 use super::relation::{LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -275,6 +275,7 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
         let source = readings.relay.lock_name();
         let failure = readings.monitor.lag.failure.as_ref().map(|error| {
             let failure = ReportedFailure::new(error, /* fix */ None);
+            // The empty string means that no text precedes the error.
             Statement::new("", failure.with_origin(ReportedOrigin::Database))
         });
         let headline = format!("{source} cannot be monitored");

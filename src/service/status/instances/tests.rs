@@ -29,6 +29,7 @@ fn standby() -> StatusSnapshot {
     status("b", State::Standby { holder: "pid 7".to_owned() }, /* is_active */ false)
 }
 
+/// Returns the short output of `pgoutbox status`, without an earlier status to compute rates from.
 fn text_of(status: &StatusSnapshot) -> String {
     Vec::from_iter(short_status_lines(status, None).into_iter().map(|line| line.text)).join("\n")
 }
@@ -68,6 +69,7 @@ fn an_instance_that_cannot_start_does_not_claim_that_delivery_has_stopped() {
 
 #[test]
 fn a_standby_without_a_report_says_that_the_parked_events_are_unknown() {
+    // The standby has no `ActiveStatus`, as when the active instance runs an earlier release.
     let text = text_of(&standby().diagnosed());
     assert!(text.contains("the parked events are unknown"), "{text}");
     assert!(text.contains("an earlier release"), "{text}");

@@ -87,8 +87,8 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
     let commands: [(&'static str, &[&str]); 4] =
         [("init", &[]), ("recover", &[]), ("reshard", &["--to", "1"]), ("drop", &[])];
     for (name, arguments) in commands {
-        // The command is repeated, because it omits the warning if the two servers take more than 3
-        // s to answer, as on a busy machine.
+        // The command is repeated, because it omits the warning if the two servers take more than
+        // 3 s to answer, as on a busy machine.
         let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
         wait_until(&format!("`{name}` to warn about the other server"), async || {
             let output = run_command(&settings, name, &to_other_server).await;
@@ -110,6 +110,7 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
     let both_tables =
         settings.clone().with("source.postgres.tables", json!([table, "public.retired"]));
     init(&database, &both_tables, &[]).await;
+    // `clean --keep` also covers `retired`, although that table has no retention.
     database.sql().run(&format!("GRANT DELETE ON retired TO {}", database.name())).await;
     database.insert("order", "a", 1).await;
 

@@ -1,7 +1,5 @@
 //! Tests retention on an outbox with daily partitions, which the relay creates in advance and drops
 //! once they have expired.
-//!
-//! The descriptions of waits call a daily partition a *day*.
 
 use serde_json::json;
 
@@ -64,13 +62,13 @@ async fn a_partition_is_dropped_once_it_is_processed_without_blocking_writers(se
         assert_eq!((&report["partitions"], &report["overdue"]), (&json!([]), &json!(100)));
         assert!(expired_partition_exists(&database).await);
 
-        // The rows are delivered now, but a long transaction has a lock on the partition.
+        // The broker resumes and gets the rows, but a long transaction has a lock on the partition.
         let long_transaction = database.connect().await;
         long_transaction.run("BEGIN; SELECT count(*) FROM outbox").await;
         kafka.signal(broker_index, "CONT");
         Reader::new(&topics).read_count(100);
         let writer = tokio::spawn(insert_until_stopped(database.connect().await));
-        wait_until("a day that is processed and in use", async || {
+        wait_until("the partition to be processed but in use", async || {
             let report = clean(&settings, &[]);
             (report["in_use"] == json!(["public.outbox_old"])).then_some(())
         })
@@ -78,7 +76,7 @@ async fn a_partition_is_dropped_once_it_is_processed_without_blocking_writers(se
         assert!(expired_partition_exists(&database).await);
 
         long_transaction.run("COMMIT").await;
-        wait_until("the day to go", async || {
+        wait_until("the partition to be dropped", async || {
             (!expired_partition_exists(&database).await).then_some(())
         })
         .await;
@@ -113,7 +111,7 @@ async fn the_relay_creates_partitions_in_advance_and_alerts_if_it_cannot(server:
     assert_eq!(
         sql.value(count_partitions).await.as_deref(),
         Some("9"),
-        "a week, today and the rest"
+        "`init` has created the wrong number of partitions"
     );
 
     let drop_tomorrows_partition = "DO $$ BEGIN EXECUTE 'DROP TABLE outbox_' || to_char(now() AT TIME ZONE 'UTC' + '1 day', 'YYYYMMDD'); END $$";
@@ -162,6 +160,7 @@ async fn a_table_managed_by_pg_partman_is_not_cleaned(server: Server) {
     let _relay = Relay::streaming(&settings).await;
     insert_expired_rows(&database, 10).await;
     Reader::new(&topics).read_count(10);
+    // The result is null because `clean` reports on no table.
     assert!(clean(&settings, &[]).is_null());
     assert_eq!(outbox_row_count(&database).await, 10);
 }
@@ -180,8 +179,8 @@ async fn drop_removes_the_partition_functions_and_the_next_init_restores_them(se
     let url = database.admin_url();
     let dropped = Relay::command(&settings, "drop", &["--url", &url]);
     assert!(dropped.status.success(), "{dropped:?}");
-    let schema = "SELECT to_regnamespace('pgoutbox') IS NULL";
-    assert_eq!(database.sql().value(schema).await.as_deref(), Some("t"), "{dropped:?}");
+    let is_schema_gone = "SELECT to_regnamespace('pgoutbox') IS NULL";
+    assert_eq!(database.sql().value(is_schema_gone).await.as_deref(), Some("t"), "{dropped:?}");
     // The application must still be able to insert rows after the `drop`.
     insert_expired_rows(&database, 1).await;
 

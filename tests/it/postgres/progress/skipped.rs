@@ -67,6 +67,7 @@ async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> Sce
 
 async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
+    // `run --init` sets the relay up itself, so it connects as the administrator.
     fixture.set_source_option("url", fixture.database.admin_url());
 
     // With `--existing send`, a relay delivers the existing row. This relay has its own slot and
@@ -78,8 +79,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     );
     relay.wait_printed(1).await;
 
-    // Without that option, a relay skips the row. The printed command sends event 1, and then
-    // repeats event 2, so that the key ends on its newest event.
+    // Without that option, a relay skips the row. This one polls. The printed command sends event
+    // 1, and then repeats event 2, so that the key ends on its newest event.
     fixture.set_source_option("mode", "table");
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     let warning = wait_for_skip_warning(&mut relay).await;
@@ -119,7 +120,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     for wrong in [["--table", "public.other"], ["--where", "sqe > 1"]] {
         let (succeeded, _) =
             fixture.try_admin_command(&fixture.settings, &[["recover", "--all"], wrong].concat());
-        assert!(!succeeded);
+        assert!(!succeeded, "`recover` accepted {wrong:?}");
     }
 
     run_suggested_command(&fixture, &output, "1 row of public.added");

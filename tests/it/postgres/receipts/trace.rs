@@ -1,7 +1,5 @@
 //! Tests what `pgoutbox trace` reports about an event in each state, and the exit codes of
 //! `pgoutbox wait`.
-//!
-//! The route that drops the type `audit` is the second one.
 
 use serde_json::{Value, json};
 
@@ -35,6 +33,7 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.assert_exit_and_output("wait", 0, &["delivered"]);
     outbox.assert_exit_and_output("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
+    // The fixture's second route drops the type `audit`.
     outbox.assert_exit_and_output("trace 3", 0, &["dropped by route 2"]);
 
     // Event 5 is parked behind event 4, until an operator skips event 4.
@@ -51,7 +50,7 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
         &["parked behind event `4`", "no route", "parked show"],
     );
     skip_parked(&outbox.settings, &["4"]);
-    wait_until("the rest of the key", async || {
+    wait_until("event 5 to be delivered", async || {
         let (exit_code, _) = outbox.run_command("wait");
         (exit_code == 0).then_some(())
     })
@@ -142,8 +141,8 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
     assert_eq!([1, 2, 3, 4].map(|id| outbox.traced_state(id)), ["delivered"; 4]);
 }
 
-/// Ordinary polling finds rows by their `xid` column, and so finds only row 2. `wait` must not
-/// return until row 1 is delivered too.
+/// Ordinary polling finds rows by their `xid` column, and so finds only row 2. A periodic search
+/// finds row 1 later, and has it backfilled. `wait` must not return until that row is delivered.
 async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
     outbox.set_source_option("mode", "table");

@@ -108,6 +108,8 @@ async fn exhausted_server_limits_are_awaited_and_wrong_settings_are_refused(serv
 async fn assert_waits_for_free_slot(database: &Database) {
     let sql = database.sql();
     sql.value("SELECT pg_create_physical_replication_slot('other')").await;
+    // Without a configured slot, the relay uses a temporary one. `init` has not run, so the test
+    // grants the access to the outbox.
     let settings =
         Settings::bare(database).with("source.postgres.publication", database.name().to_owned());
     sql.run(&format!("GRANT SELECT ON outbox TO {}", database.name())).await;
@@ -132,14 +134,14 @@ async fn assert_waits_for_free_walsender(cluster: &Cluster, settings: &Settings)
     let mut psql = Process::new(psql.stdin(Stdio::piped()).spawn().unwrap());
     let sql = cluster.connect("postgres").await;
     let senders = "SELECT count(*) FROM pg_stat_replication";
-    wait_until("its walsender", async || {
+    wait_until("psql's walsender", async || {
         (sql.value(senders).await.as_deref() == Some("1")).then_some(())
     })
     .await;
 
     let mut relay = Relay::start(settings);
     relay.wait_for_log(&["WARN", "`max_wal_senders`", "all 1 are in use"]).await;
-    assert_eq!(psql.exit_status(), None);
+    assert_eq!(psql.exit_status(), None, "psql has exited too early");
     psql.kill();
     relay.wait_state("streaming").await;
     assert!(relay.terminate().await.success());
@@ -195,6 +197,8 @@ async fn a_relay_waits_until_a_standby_server_is_promoted(server: Server) {
     let primary = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&primary.cluster(), "a34").await;
     database.create_outbox().await;
+    // Without a configured slot, the relay uses a temporary one. `init` does not run, so the test
+    // grants the access to the outbox.
     let settings =
         Settings::bare(&database).with("source.postgres.publication", database.name().to_owned());
     let name = database.name();

@@ -16,6 +16,7 @@ async fn rows_of_published_children_are_delivered(server: Server) {
     let settings = settings_for_mode(&database, "wal", json!("public.outbox"));
     let relay = init_and_start_relay(&database, &settings).await;
 
+    // `insert` takes a table and a payload, by which the test then recognizes the event.
     insert(sql, "child", "child").await;
     sql.run(&format!(
         "CREATE TABLE grandchild () INHERITS (child); ALTER PUBLICATION {} ADD TABLE grandchild",

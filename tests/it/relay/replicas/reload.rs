@@ -30,7 +30,8 @@ in_both_modes!(
 );
 on_postgres!(a_reload_through_a_pooler_keeps_the_stream);
 
-/// The numbers of these events are above those of the orders that a test writes itself.
+/// The numbers of the added table's event and of the first event of a `Load`. Both are above those
+/// of the orders that a test writes itself.
 const FIRST_ADDED_TABLE_EVENT: u32 = 1000;
 const FIRST_LOAD_EVENT: u32 = 2000;
 
@@ -82,6 +83,7 @@ async fn a_reload_through_a_pooler_keeps_the_stream(server: Server) {
 async fn the_command_names_the_instances_with_another_configuration(server: Server, mode: Mode) {
     let fixture = Fixture::new(server, mode).await;
     let mut active = Instance::start_active(&fixture.settings).await;
+    // With no other instance listed, the command notes that those of earlier releases never are.
     assert_contains(&active.reload(&fixture.settings), "earlier releases cannot be listed");
 
     // The instances listen on different ports, which is not a difference in configuration.
@@ -103,6 +105,7 @@ async fn the_command_names_the_instances_with_another_configuration(server: Serv
     assert_contains(&status_text, &differs);
     assert_contains(&status_text, "; the instances' configurations differ");
 
+    // A reload of the standby says whether the active instance has the same configuration.
     let output = standby.reload(&fixture.settings_with_path("/mistyped"));
     assert_contains(&output, &format!("`{}` delivers with another configuration", active.name));
 
@@ -117,6 +120,7 @@ async fn the_command_names_the_instances_with_another_configuration(server: Serv
 /// expired and the standby has taken over.
 async fn a_reload_that_loses_the_stream_fails(server: Server, mode: Mode) {
     let mut fixture = Fixture::new(server, mode).await;
+    // The old session may wait this long for the request that the test leaves unanswered.
     fixture.settings = fixture.settings.with("grace_period", "60s");
     let mut active = Instance::start_active(&fixture.settings).await;
     let mut standby = active.start_standby(&fixture.settings_with_path("/standby")).await;
@@ -154,6 +158,7 @@ async fn no_lease_of_a_reload_delays_a_later_failover(server: Server, mode: Mode
     match mode {
         Mode::Wal => assert!(!fixture.is_true(HAS_LEASE_SQL).await),
         Mode::Polling => {
+            // A polling relay always has a lease, which must last no longer than the usual 15 s.
             let is_usual_lease = "SELECT held_until <= clock_timestamp() + interval '15 s'
                                   FROM pgoutbox.relay WHERE slot = current_database()";
             assert!(fixture.is_true(is_usual_lease).await);
@@ -171,6 +176,7 @@ async fn no_lease_of_a_reload_delays_a_later_failover(server: Server, mode: Mode
 /// The new configuration passes its test, and then halts, because its added table is dropped.
 async fn a_stop_before_the_next_session_releases_the_kept_lease(server: Server, mode: Mode) {
     let mut fixture = Fixture::new(server, mode).await;
+    // The old session may wait this long for the request that the test leaves unanswered.
     fixture.settings = fixture.settings.with("grace_period", "60s");
     let mut active = Instance::start_active(&fixture.settings).await;
     let with_added_table = add_table_with_event(&fixture).await;

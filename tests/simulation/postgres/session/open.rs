@@ -60,8 +60,8 @@ impl<'a, 'h> Session<'a, 'h> {
         let slot = *world.server.slot_positions.last().unwrap();
         let mut state = world.stored_state();
         // `resume` is where this process's previous session ended. It is valid only if there was no
-        // failover or takeover, and the state still has the last position that the session
-        // `stored`.
+        // failover or takeover, and the checkpoint is not behind `resume.stored`, the last position
+        // that this previous session stored.
         let resume = process.resume.take().filter(|resume| {
             (resume.timeline, resume.epoch) == (world.server.timeline, world.server.data.epoch)
                 && resume.stored <= state.checkpoint.position
@@ -121,8 +121,8 @@ impl<'a, 'h> Session<'a, 'h> {
         };
 
         // Opening the store fences earlier sessions, and returns this session's right to write
-        // (`lease`) and a summary of the parked events. It counts as a write, so the
-        // summary's barrier is the end of the WAL after one more record.
+        // (`lease`) and a summary of the parked events (`content`). Opening counts as a write, so
+        // the summary's barrier is the end of the WAL after one more record.
         let is_write = true;
         let (lease, mut content) =
             store.open(redelivered_from, &mut Barrier::for_next_job(action, world, is_write));

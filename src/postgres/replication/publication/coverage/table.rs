@@ -25,7 +25,7 @@ pub(super) struct TableCoverage {
     /// `publish_via_partition_root` is off.
     pub(super) publishes_partitions: bool,
     pub(super) unlogged_partition: Option<TableName>,
-    /// The table or partitions of it that have no replica identity.
+    /// The relations without a replica identity, among the table and its partitions.
     pub(super) without_replica_identity: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
     /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is

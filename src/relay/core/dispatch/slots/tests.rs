@@ -1,4 +1,5 @@
-//! Tests how an HTTP sink's request slots are shared among its destinations, which are URL paths.
+//! Tests how a sink's request slots are shared among its destinations. These are the URL paths of
+//! an HTTP sink, or the queue of a sink that sends batches.
 
 use std::ops::Range;
 
@@ -70,6 +71,7 @@ fn probes_leave_half_of_the_slots_to_first_attempts() {
     push(&mut slots, 0..10, "/", PROBE);
     assert_eq!(start_all(&mut slots, now), [0, 1]);
     push(&mut slots, 10..20, "/", FIRST_ATTEMPT);
+    // With only one destination, the last slot is not kept for another.
     assert_eq!(start_all(&mut slots, now), [10, 11]);
 }
 
@@ -185,6 +187,7 @@ fn a_failed_batch_halves_the_limit_once_and_leaves_at_least_one_full_batch() {
 
 #[test]
 fn probes_go_alone_after_a_failed_probe_until_one_succeeds() {
+    // There is one slot, for a batch of up to three events.
     let mut slots = RequestSlots::for_batches(3, 3);
     let now = Instant::now();
     push(&mut slots, 0..10, "queue", PROBE);

@@ -39,7 +39,7 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
 
     // The relay is idle, and the broker is healthy.
     assert_connected_while_idle(database, walsender_pid).await;
-    assert_eq!(reconnects(&relay, &[]).await, 0.0, "a healthy silence");
+    assert_eq!(reconnects(&relay, &[]).await, 0.0, "the idle relay has reconnected");
 
     // The broker hangs during two transactions. The first fits into the window, and the second
     // overflows it.
@@ -78,7 +78,7 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
 async fn assert_connected_while_idle(database: &Database, walsender_pid: u32) {
     database
         .check_during_status_updates(status_updates_per_phase(), async |walsender| {
-            assert_eq!(walsender.pid, walsender_pid, "silence cost the connection");
+            assert_eq!(walsender.pid, walsender_pid, "the idle connection was lost");
         })
         .await;
 }

@@ -51,6 +51,7 @@ async fn samples_are_recorded_again() {
     // The servers are not shared with other tests, because the script uses fixed names and stops
     // the broker.
     let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
+    // The limit on retained WAL is the one that docs/production.md sets.
     let server =
         PrivatePostgres::start(Server::Oldest, &[("max_slot_wal_keep_size", "50GB")]).await;
     let directory = TempDir::new().unwrap();
