@@ -33,7 +33,7 @@ const TOKEN_PARTS: u64 = 16;
 /// split by offset instead.
 const MIN_TOKENS_TO_SPLIT: u64 = 1 << 53;
 
-/// A sample ends once it has this many buckets, or after `SAMPLE_TIME`.
+/// A [`sample`] ends once it has this many buckets, or after `SAMPLE_TIME`.
 const SAMPLE_BUCKETS: usize = 500;
 const SAMPLE_TIME: Duration = Duration::from_secs(2);
 
@@ -56,6 +56,7 @@ pub struct Listing<'a> {
     regions: Vec<Region>,
     /// The open query for that region, once it has started.
     pages: Option<Pager<'a>>,
+    /// Decides whether a failed query is retried in smaller regions, and counts timeouts for that.
     splitter: ReadSplitter,
     /// Whether queries may use `ALLOW FILTERING`, which a range of offsets requires. A server
     /// guardrail can forbid it.
@@ -85,8 +86,8 @@ pub async fn sample(outbox: &Outbox) -> Result<Vec<BucketHead>, Failure> {
 }
 
 /// Returns the minutes in which each configured topic has rows. The result is cached in `outbox`.
-/// The table is listed again if the cached listing began before `since`, and `None` accepts a
-/// listing of any age.
+/// The table is listed again if the cached listing began before `since`. Without `since`, a cached
+/// listing of any age is used.
 pub async fn inventory(
     outbox: Arc<Outbox>,
     since: Option<Instant>,

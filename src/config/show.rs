@@ -78,7 +78,8 @@ pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
     render_without(root, /* omitted_paths */ &[])
 }
 
-/// Hashes what [`render_redacted_yaml`] shows, apart from [`PER_INSTANCE_PATHS`].
+/// Hashes what [`render_redacted_yaml`] shows, apart from [`PER_INSTANCE_PATHS`]. Returns the first
+/// 8 bytes of the hash in hexadecimal.
 pub(super) fn digest_shared_settings(root: &Field<'_>) -> String {
     let hash = digest(&SHA256, render_without(root, PER_INSTANCE_PATHS).as_bytes());
     hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()

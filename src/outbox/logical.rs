@@ -7,8 +7,8 @@
 //! The configuration has one [`LogicalConfig`] for each message prefix that the relay reads. Its
 //! `content` setting determines the row's columns. With `columns`, the content is a JSON object,
 //! and each member becomes a column. With `payload`, the whole content becomes the payload column.
-//! Its `table` field has the same settings as a real outbox table, and says which column has which
-//! role.
+//! `LogicalConfig::table` has the same settings as a real outbox table, and says which column has
+//! which role.
 
 use std::borrow::Cow;
 use std::fmt;

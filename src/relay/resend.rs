@@ -9,9 +9,9 @@
 //! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest
 //!    event arrives last.
 //!
-//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to
-//! `MAX_ISOLATED_FAILING_KEYS` failing keys count as problems of those keys, rather than as an
-//! outage.
+//! The submodule `attempts` decides when the resender stops retrying a failing event. As long as at
+//! most `MAX_ISOLATED_FAILING_KEYS` keys fail, the failures are blamed on those keys, rather than
+//! on an outage.
 
 mod attempts;
 
@@ -50,7 +50,7 @@ pub enum ResendOrder {
     Send(ResendPage),
 }
 
-/// Sets the watched keys. This replaces the previous watch, and withdraws the resent events that
+/// Sets the watched keys. This replaces the previous watch, and recalls the resent events that
 /// are still queued.
 #[derive(Debug)]
 pub struct WatchRequest {

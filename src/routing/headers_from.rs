@@ -1,8 +1,8 @@
 //! Implements a route's `headers_from` setting, which takes additional headers from a column of the
 //! row.
 //!
-//! The column holds a JSON object or pairs. The events of a route share the names in their
-//! [`Headers`], so adding headers gives the event its own copy of that list.
+//! The column holds a JSON object or [pairs](crate::routing). The events of a route share one list
+//! of names in their [`Headers`], so an event that gets more headers needs its own copy of it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -94,6 +94,7 @@ impl Walk<'_> {
         })
     }
 
+    /// Whether a fault holds an exclusive lock on the table with this index.
     pub fn is_table_unavailable(&self, index: usize) -> bool {
         self.has_fault(|fault| matches!(fault, Fault::TableLock { table, .. } if *table == index))
     }
@@ -115,6 +116,7 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Ends every fault, and then removes any pause that is still stored, as after a restore.
     pub fn end_all_faults(&mut self) -> Result {
         for _ in 0..MAX_REPAIR_ATTEMPTS {
             // Every fault is due by this step. Once none is left, the remaining attempts do

@@ -22,6 +22,8 @@ impl Pooler {
     /// proxy in front of PostgreSQL.
     pub fn start(cluster: &Cluster, upstream_port: u16, log_dir: &Path) -> Result<Self> {
         let port = free_port();
+        // `server_round_robin` spreads a client's transactions over the server connections. With
+        // `server_login_retry = 0`, PgBouncer retries at once after a failed login to the server.
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={upstream_port} user=relay\n[pgbouncer]\n\
              listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\

@@ -115,7 +115,7 @@ impl Process {
 
     /// Returns the path of the log, and what the process has written there since it started.
     pub(crate) fn output(&self) -> (&Path, String) {
-        let path = self.log.as_deref().expect("a process with a log");
+        let path = self.log.as_deref().expect("this process has no log");
         (path, log::read(path).split_off(self.log_start))
     }
 
@@ -185,7 +185,7 @@ fn spawn(command: Command) -> Child {
 
     let (reply_sender, reply) = mpsc::sync_channel(1);
     SPAWNER.send((command, reply_sender)).unwrap();
-    reply.recv().expect("a child")
+    reply.recv().expect("the child process could not be started")
 }
 
 /// Sends the signal with this name, and ignores the error if the process has already exited.

@@ -237,9 +237,9 @@ pub fn is_fenced(failure: &Failure) -> bool {
     failure.error_code() == Some(FENCED)
 }
 
-/// Returns how often the holder renews a lease of this duration. It is at least four times per
-/// lease period, so that the lease survives a failed renewal, and at least every second, because
-/// each renewal also stores the progress.
+/// Returns the time between two renewals of a lease of this duration. The holder renews at least
+/// four times per lease period, so that the lease survives a failed renewal, and at least once per
+/// second, because each renewal also stores the progress.
 pub fn renewal_interval(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(1))
 }

@@ -52,8 +52,8 @@ pub struct Lock {
     expires_at_ms: Option<i64>,
 }
 
-/// The expiry times that this process has written lately. The table has no owner column, so they
-/// identify its locks.
+/// The expiry times that this process has written lately. The table has no owner column, so the
+/// process recognizes its own locks by these times.
 #[derive(Clone, Debug, Default)]
 pub struct OwnLocks(Arc<parking_lot::Mutex<VecDeque<i64>>>);
 
@@ -63,7 +63,7 @@ impl Lock {
         self.expires_at_ms.is_some_and(|until| until > Timestamp::now().as_micros() / 1000)
     }
 
-    /// Describes the lock's holder for a message.
+    /// Describes, for a message, the other consumer that holds this lock.
     pub fn holder(&self) -> String {
         format!(
             "another consumer, which has locked partition {} of `{}`",

@@ -35,8 +35,8 @@ impl HostingPlatform {
     }
 }
 
-/// Each entry has a platform, a role that it creates and a setting that it defines. Both must exist
-/// for it to be detected. The first match wins.
+/// Each entry has a platform, a role that it creates and a setting that it defines. A platform is
+/// detected if both its role and its setting exist. The first match wins.
 const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 8] = [
     (HostingPlatform::Rds, "rds_superuser", "rds.logical_replication"),
     (HostingPlatform::AlloyDb, "alloydbsuperuser", "alloydb.logical_decoding"),
@@ -102,6 +102,7 @@ impl ManagedServer {
 
     /// Returns the instructions for changing the setting `name` to `value` on this platform.
     pub(super) fn instructions_to_set(&self, name: &str, value: &str) -> String {
+        // Some services enable logical decoding with a setting of their own instead of `wal_level`.
         let is_wal_level = name == "wal_level";
         let (name, value) = match self.platform {
             HostingPlatform::Rds if is_wal_level => ("rds.logical_replication", "1".to_owned()),
@@ -202,6 +203,7 @@ mod tests {
         let mut count = 0;
         for example in examples {
             let example = example.split("```").next().unwrap();
+            // Each example ends within `source.postgres`, and this completes the configuration.
             let rest =
                 "    tables: [public.outbox]\nsinks: {out: {stdout: {}}}\nroutes: [{sink: out}]";
             let file = None;

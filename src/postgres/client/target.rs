@@ -54,7 +54,9 @@ impl RequiredRole {
         })
     }
 
-    /// Returns whether a server with these properties has the required role.
+    /// Returns whether a server with these properties has the required role. `PreferStandby`
+    /// accepts any server here. The module `servers` implements the preference, by first trying
+    /// each server with `Standby`.
     pub(super) const fn accepts(self, is_standby: bool, is_read_only: bool) -> bool {
         match self {
             Self::Any | Self::PreferStandby => true,

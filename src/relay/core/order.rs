@@ -17,9 +17,9 @@
 //! Events of one [`Lane`] never overtake each other, even through rejections and retries:
 //!
 //! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first
-//!   acknowledgement, and then any number. Kafka keeps an idempotent producer's records in order by
-//!   their sequence numbers, but accepts any number from a producer that it does not know yet.
-//!   Until then, a second event could be written although the first was rejected.
+//!   acknowledgement, and then has no limit. Kafka keeps an idempotent producer's records in order
+//!   by their sequence numbers, but accepts any sequence number from a producer that it does not
+//!   know yet. It could therefore write a second event although it has rejected the first.
 //! - Other sinks *return* an individual failed delivery, as after a nack, and it is
 //!   [requeued](DeliveryQueue::requeue). Their lanes have a fixed limit on events in flight. With a
 //!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
@@ -147,7 +147,7 @@ impl<E> DeliveryQueue<E> {
         let mut ready = std::mem::take(&mut self.ready);
         let lane_of = |id: u64| self.get(DeliveryId(id)).map(|delivery| delivery.lane);
         let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (lane_of(id), id)));
-        // The sort is stable.
+        // The sort is stable, so each lane keeps its order.
         keyed.sort_by_key(|(key, _)| *key);
         ready.extend(keyed.iter().map(|(_, id)| id));
         self.ready = ready;

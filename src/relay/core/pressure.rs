@@ -193,7 +193,7 @@ impl WalPressure {
     }
 
     /// Whether the state is waiting or under pressure. Only then does [`Self::update`] need a
-    /// demand.
+    /// [`ParkingDemand`].
     pub(super) fn has_outage(&self) -> bool {
         self.waiting.is_some() || self.period.is_some()
     }
@@ -263,10 +263,10 @@ impl WalPressure {
         }
     }
 
-    /// Decides whether to reopen a session whose lookahead is running, and records it if so.
+    /// Decides whether to reopen a session whose lookahead is running, and records when it does.
     ///
     /// The lookahead discards what it reads, so its session can no longer confirm anything or
-    /// release WAL. A new session can, by parking the events. But it makes the server decode
+    /// release WAL. A new session can, by parking the events. But reopening makes the server decode
     /// the retained WAL again, so the log must grow by `log.budget` bytes between two such
     /// restarts, or `log.max_outage` must pass.
     pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {

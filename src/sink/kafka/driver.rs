@@ -29,8 +29,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// their producer. It could then write them out of order, so the producers must be replaced first.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pool and its producers, under one lock. The relay holds it while it sends, so that no event
-/// reaches a producer after the pool has *closed*, which means that it has stopped accepting
+/// The pool and its producers, under one lock. The relay holds that lock while it sends, so that no
+/// event reaches a producer after the pool has *closed*, which means that it has stopped accepting
 /// events.
 pub(super) struct ActivePool {
     pub(super) pool: Pool,
@@ -232,8 +232,8 @@ impl Driver {
         });
     }
 
-    /// Switches to the connected producers. `pause` is how long the pool has already accepted no
-    /// events, for the log.
+    /// Switches to the connected producers. `pause` is how long the pool has been closed for this
+    /// resize, and is only logged.
     fn finish_resize(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
             // There is nothing to switch to, so fall back to a replacement.
@@ -260,7 +260,7 @@ impl Driver {
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
-        // These reports make the relay reconsider the events that wait in lanes which accept none.
+        // These reports make the relay reconsider the events that wait in closed lanes.
         // They must follow the reset, which first returns the events in flight to their lanes.
         self.reports.extend(
             self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),

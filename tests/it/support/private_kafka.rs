@@ -160,8 +160,8 @@ impl PrivateKafka {
         Self::lend(&POOL, two_brokers).await
     }
 
-    /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled, and
-    /// either one broker or `two_brokers`.
+    /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled. It has
+    /// two brokers if `two_brokers` is set, and otherwise one.
     pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
         // These settings quickly return a partition's leadership to its preferred replica.
         let properties = [
@@ -226,7 +226,7 @@ impl PrivateKafka {
     pub(crate) fn brokers_of(&self, listener: KafkaListener) -> String {
         let address = |broker: &Broker| {
             let found = broker.listeners.iter().find(|(kind, _)| *kind == listener);
-            let (_, port) = found.expect("a listener that was asked for");
+            let (_, port) = found.expect("the cluster's options do not enable this listener");
             format!("127.0.0.1:{port}")
         };
         self.brokers.iter().map(address).collect::<Vec<_>>().join(",")

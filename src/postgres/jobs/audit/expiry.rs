@@ -96,8 +96,8 @@ impl Expiry {
         self.due.iter().map(|oid| (*oid, self.cutoff)).collect()
     }
 
-    /// Advances the receipt `horizons`, given by table OID, in every shard. Then deletes the
-    /// receipts that no row needs.
+    /// Advances the tables' receipt horizons in every shard, to the times that `horizons` gives by
+    /// table OID. Then deletes the receipts that no row needs.
     pub(super) async fn apply(
         &self,
         audit: &mut Audit,
@@ -124,7 +124,7 @@ impl Expiry {
             let mut changed = state.clone();
             change(&mut changed);
             if changed != *state {
-                // This write lets the shard's session continue, and fails if a takeover has
+                // This write does not end the shard's running session. It fails if a takeover has
                 // happened since `scope` was read.
                 amend_state(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
                     .await?;
@@ -133,7 +133,7 @@ impl Expiry {
         }
 
         // Advancing a horizon normally records that earlier rows need no receipt. If no table has a
-        // horizon, the cutoff is stored with the audit's results (`findings`) instead, so
+        // horizon, the cutoff is stored with the audit's results (`Audit::findings`) instead, so
         // that the deleted receipts are not taken for missing ones later.
         let has_horizons =
             states.iter().flat_map(|it| it.registry.tables.values()).any(|it| it.horizon.is_some());

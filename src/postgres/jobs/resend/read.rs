@@ -15,7 +15,8 @@ use crate::primitives::failure::Failure;
 
 impl ResendTable {
     /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in
-    /// the same order, and has `None` for a deleted row.
+    /// the same order, and has `None` for a deleted row. `slot` identifies the relay among whose
+    /// parked events each row is looked up.
     pub(super) async fn read_rows(
         &self,
         session: &SqlSession,

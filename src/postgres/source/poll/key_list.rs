@@ -1,7 +1,9 @@
 //! Holds the sort keys of the rows that the poller will read next from a table. One query lists the
 //! keys for many pages, so that the server need not scan or sort the table again for each page.
 //!
-//! Each key has a *locator* of type `L`, which finds its row cheaply: a transaction ID or a `ctid`.
+//! A *key* is such a sort key here, and not an ordering key. Each has a *locator* of type `L`,
+//! which finds its row cheaply: a transaction ID or a `ctid`.
+//!
 //! A read resumes after the last key of its previous page, so rows with equal keys (*ties*) must
 //! share a page.
 

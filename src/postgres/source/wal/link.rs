@@ -52,7 +52,7 @@ pub(super) struct Link {
     pub(super) is_synchronous: AtomicBool,
     /// Since when the server has been shutting down, if it is.
     pub(super) shutting_down_since: watch::Sender<Option<Instant>>,
-    /// This is notified when more rows may count as processed.
+    /// Wakes the task that sets the status column, when more rows may count as processed.
     pub(super) rows_processed: Arc<Notify>,
 
     /// When the server was last reachable. Both the reader and the guard update it.

@@ -10,9 +10,9 @@ use crate::service::status::{StatusLine, StatusSnapshot, Tone};
 /// The parking limits are shown once this fraction of either is used.
 const MIN_SHOWN_FILL_RATIO: f64 = 0.5;
 
-/// Describes the events that wait for a *stopped* sink, which is paused or down, or for their turn
-/// in a catch-up, and says if the window or the parking table is filling up. A healthy relay has no
-/// such lines.
+/// Describes the events that wait for their turn in a catch-up, or for a *stopped* sink, which is
+/// one that is paused or down. Also says if the window is full, or the parking table is filling up.
+/// A healthy relay has no such lines.
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let relay = &status.relay;
     let now = status.relay_clock_time();

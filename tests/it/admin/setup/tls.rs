@@ -106,6 +106,7 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
     for (host, parameters) in [
         ("127.0.0.1", "sslmode=prefer".to_owned()),
         ("127.0.0.1", "sslmode=require".to_owned()),
+        // The certificate is not for `localhost`, but `verify-ca` ignores the host name.
         ("localhost", format!("sslmode=verify-ca&{root_cert}")),
         ("127.0.0.1", format!("sslmode=verify-full&{root_cert}")),
     ] {
@@ -123,6 +124,7 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
     ))
     .await;
     assert_connection_error(&wrong_host, &["localhost"], "host name that matches the certificate");
+    // Without `sslrootcert`, the relay does not trust the test's CA.
     let unknown_ca = check(&settings_with_url(&database, "127.0.0.1", "sslmode=verify-full")).await;
     assert_connection_error(&unknown_ca, &["certificate verify failed"], "sslrootcert");
 }

@@ -60,7 +60,7 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
             "{confirmed} was confirmed, the event ends at {commit_end}"
         );
     };
-    wait_until(&format!("keepalives to come to {written}"), async || {
+    wait_until(&format!("the keepalives to reach {written}"), async || {
         assert_event_unconfirmed().await;
         (database.walsender().await?.sent >= written).then_some(())
     })

@@ -32,7 +32,7 @@ async fn the_relay_halts_and_confirms_nothing(server: Server) {
     let reason = status["reason"].as_str().unwrap();
     let position = confirmed_before.unwrap().to_string();
     for part in [fixture.database.name(), "was created after the position of slot", &position] {
-        assert!(reason.contains(part), "{part} in {reason}");
+        assert!(reason.contains(part), "`{part}` is missing from: {reason}");
     }
 
     // The relay retries at least a second apart, and never reports itself as ready in between.
@@ -51,8 +51,8 @@ async fn the_relay_halts_and_confirms_nothing(server: Server) {
     assert!(Reader::new(&fixture.topics).read_to_end().is_empty());
 }
 
-/// The fix's first command replaces the slot, and backfills the rows before the new one. The relay
-/// needs no restart.
+/// The fix's first command replaces the slot, and backfills the rows that precede the new slot. The
+/// relay needs no restart.
 async fn the_first_fix_backfills_the_undecodable_events(server: Server) {
     let fixture = Fixture::with_event_before_publication(server).await;
     let mut relay = Relay::start(&fixture.settings);
@@ -103,7 +103,7 @@ async fn a_recreated_publication_halts_after_the_earlier_events(server: Server) 
     // anything after event 1.
     wait_until("two tries more", async || (halt_times(&relay).len() >= 3).then_some(())).await;
     let confirmed = fixture.database.confirmed().await.unwrap();
-    assert!(confirmed < gap_end, "{confirmed}");
+    assert!(confirmed < gap_end, "the relay has confirmed {confirmed}, which skips event 2");
     fixture.assert_delivered(&[1]);
 }
 

@@ -46,7 +46,7 @@ async fn a_smart_shutdown_does_not_hang_on_the_relay(server: Server) {
 
     fixture.disconnect().await;
     let stop = tokio::task::block_in_place(|| fixture.postgres.stop("smart"));
-    assert!(stop.has_stopped, "no end after {:?}", stop.took);
+    assert!(stop.has_stopped, "the server still runs after {:?}", stop.took);
     fixture.start_again().await;
     fixture.write_event(2).await;
     fixture.assert_delivered_through(2).await;
@@ -72,7 +72,7 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
     fixture
         .database
         .check_during_status_updates(/* count */ 8, async |walsender| {
-            assert_eq!(walsender.pid, walsender_pid, "the stream was given up");
+            assert_eq!(walsender.pid, walsender_pid, "the relay has reconnected");
         })
         .await;
     fixture.assert_delivered_through(3).await;
@@ -184,7 +184,7 @@ impl Fixture {
     /// 15 s, because the server itself can be slow on a busy machine.
     fn stop_fast(&mut self) {
         let stop = tokio::task::block_in_place(|| self.postgres.stop("fast"));
-        assert!(stop.has_stopped, "no end after {:?}", stop.took);
+        assert!(stop.has_stopped, "the server still runs after {:?}", stop.took);
         eprintln!("stopped after {:?}", stop.took);
     }
 
@@ -195,7 +195,7 @@ impl Fixture {
         wait_until("a stream", async || self.database.walsender().await).await;
     }
 
-    /// Ends the test's own connections.
+    /// Closes the test's own connection, for which a smart shutdown would wait.
     async fn disconnect(&mut self) {
         self.database.disconnect().await;
     }

@@ -34,6 +34,7 @@ async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
     let mut reader = Reader::new(&fixture.topics);
     let relay = Relay::streaming(&fixture.settings).await;
     for round in 1..=5_u32 {
+        // Wait for more events, so that each reload happens while the relay is delivering.
         reader.read_count(reader.records().len() + 100);
         let window = json!({"events": 1000 + round});
         relay.reload(&fixture.settings.clone().with("source.postgres.window", window));
@@ -132,6 +133,7 @@ async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server
     let fixture = Fixture::new(server, "rotated").await;
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("password");
+    // The role's initial password is `relay`.
     fs::write(&file, "relay\n").unwrap();
     let password = format!("${{file:{}}}", file.display());
     let settings = fixture.settings.clone().with("source.postgres.password", password);
@@ -192,6 +194,7 @@ async fn password_rotation_under_load_does_not_end_the_session(server: Server) {
         // No rotation has triggered a reload.
         assert_eq!(relay.counter("pgoutbox_reloads_total", APPLIED).await, 0.0);
 
+        // Force a new connection, which succeeds only with the newest password.
         sql.run(&format!("SELECT pg_terminate_backend({walsender_pid})")).await;
         fixture.write_events(1..=1).await;
         fixture.wait_all_confirmed().await;

@@ -30,6 +30,7 @@ async fn a_worse_instance_never_wins_the_stream_from_a_healthy_one(server: Serve
     let mut healthy = Instance::start_active(&healthy_settings).await;
     let worse = start_worse(&with_billing(&fixture, "/worse", free_port()), &healthy).await;
 
+    // Each restart of the server frees the stream, and the healthy instance must get it back.
     let restarts = small_unless_soak(3, 20);
     for n in 1..=restarts {
         assert!(postgres.stop("fast").has_stopped);
@@ -72,6 +73,7 @@ async fn a_worse_instance_delivers_if_no_other_one_does(server: Server, mode: Mo
     worse.relay.wait_status("the advice to switch", advises_switch).await;
     assert_eq!(fixture.deliver_order(2).await, "/worse");
 
+    // Once its sink `billing` is reachable, the instance is no longer worse.
     billing.listen().await;
     wait_until_ready_for_rollout(&worse).await;
     let is_cured = |it: &Value| !has_kind(&it["problems"], "worse_instance");
@@ -86,6 +88,7 @@ async fn instances_that_share_an_outage_are_ready_and_do_not_swap(server: Server
     let mut active = Instance::start_active(&active_settings).await;
 
     billing.close().await;
+    // Event 1 is for the unreachable sink, so it arrives only after the outage.
     fixture.database.insert("invoice", "b", 1).await;
     let mut standby = active.start_standby(&standby_settings).await;
     // Each iteration waits for one sample of the monitor, so the loop lasts long enough for both

@@ -52,6 +52,7 @@ async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(versi
         let alert =
             watcher.wait_for_alert(name, &["sink `tasks`", &cause, "routing key `order`"]).await;
         assert_eq!(alert["labels"]["slot"], fixture.database.name(), "{alert}");
+        // `configure_alerts` adds this label to the configuration.
         assert_eq!(alert["labels"]["team"], "shop", "{alert}");
         assert!(annotation(&alert, "runbook_url").ends_with(".md"), "{alert}");
     }
@@ -130,6 +131,7 @@ impl Fixture {
         let settings =
             watcher.configure_alerts(Settings::rabbit(&database, &rabbit).halting(), rules);
         Relay::init(&settings, &database.admin_url());
+        // This role lets the relay's monitor see the WAL files and the other roles' transactions.
         database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
         Self { settings, database, rabbit }
     }

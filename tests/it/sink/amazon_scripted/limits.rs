@@ -32,6 +32,8 @@ async fn an_event_with_ten_headers_is_parked_and_loses_none() {
     let (server, outbox) = set_up_with_route(Service::Sqs, route).await;
     let relay = Relay::streaming(&outbox.settings).await;
     let headers = headers_for_total(10);
+    // Event 0 has too many headers, and event 1 of the same key waits behind it. Event 2 has
+    // another key, so it is delivered first.
     outbox.insert_with_padding_and_headers("a", 0, NO_PADDING, headers.clone()).await;
     outbox.database.insert("order", "a", 1).await;
     outbox.database.insert("order", "b", 2).await;
@@ -66,6 +68,7 @@ async fn a_resend_and_a_dead_letter_keep_all_nine_headers() {
     assert_eq!(resent.attributes, original.attributes);
     assert_ne!(resent.deduplication_id, original.deduplication_id);
 
+    // From now on, the queue of orders rejects every event, so the next one becomes a dead letter.
     server.answer_with(|call| {
         if call.destination == ORDERS {
             Answer::per_entry(call, |_| EntryResult::Rejected("InvalidMessageContents"))

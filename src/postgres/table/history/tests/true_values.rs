@@ -68,6 +68,7 @@ impl Outbox {
             6 => self.restore(),
             7 => self.fill_in(),
             8 => drop(self.model.observe()),
+            // Read all rows, including the processed ones, as a resend does.
             9 => return self.read(|_| true, /* caught_up_xid */ 0),
             _ => return self.poll(),
         }
@@ -133,6 +134,7 @@ impl Outbox {
     /// Adds the column `new` for `field`, and copies all, some or none of the values from `old`.
     fn add_copy(&mut self, field: &'static str, old: &str, new: &str) {
         self.model.add(new, field);
+        // A new key column may get a constant default, which fills the rows that get no copy.
         let default = (field == KEY && self.random.random()).then(|| KEY_DEFAULT.to_owned());
         let numbered = default.clone().map(|default| (self.model.last_number, default));
         self.model.fast_defaults.extend(numbered.clone());
@@ -163,6 +165,7 @@ impl Outbox {
     /// the table has a status column.
     fn restore(&mut self) {
         self.model.observe();
+        // Any value below the model's initial `next_xid` would do.
         self.model.next_xid = 10;
         self.model.restore();
         self.model.observe();
@@ -265,6 +268,7 @@ fn no_lost_value_is_sent_and_one_printed_fix_releases_every_hold() {
             hold_count += u64::from(outbox.step().is_err());
         }
     }
+    // The test proves little unless the random steps often make rows wait.
     assert!(hold_count > SEED_COUNT, "{hold_count}");
 }
 
@@ -290,6 +294,7 @@ fn blanks_no_longer_wait_once_the_relay_has_caught_up_and_the_old_columns_are_go
         outbox.poll().unwrap();
         outbox.poll().unwrap();
 
+        // This row has NULL in every column.
         outbox.rows.push(StoredRow::default());
         assert!(outbox.poll().is_ok(), "{:?}", outbox.model.log);
     }
@@ -299,7 +304,9 @@ fn blanks_no_longer_wait_once_the_relay_has_caught_up_and_the_old_columns_are_go
 fn a_tenant_that_replays_its_migrations_while_empty_sends_its_true_values() {
     for seed in 0..SEED_COUNT {
         let mut outbox = Outbox::new(seed, /* has_blanks */ false);
+        // The table starts with a column for the event type, which `drop_unused_columns` removes.
         outbox.model.add("event_type", UNUSED);
+        // Record the empty table as it is before and after each migration.
         let mut stages = vec![outbox.model.clone()];
         for _ in 0..STEP_COUNT / 3 {
             outbox.migrate();
@@ -311,6 +318,7 @@ fn a_tenant_that_replays_its_migrations_while_empty_sends_its_true_values() {
         outbox.model.update_configuration();
         outbox.model.former_columns = "former_columns: {}".to_owned();
         outbox.model.history = ColumnHistory::default();
+        // The relay observes a random subset of the stages, and keeps one history across them.
         for mut stage in stages {
             if outbox.random.random() {
                 stage.configured_names.clone_from(&outbox.model.configured_names);

@@ -24,6 +24,7 @@ async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
         .run_sql(&format!("CREATE PUBLICATION {} FOR ALL TABLES", scenario.database.name()))
         .await;
     scenario.set_tables(json!([{"table": "app.outbox"}, "*.outbox*"]));
+    // Set up scheduling with the current binary, and run it once before the rollback.
     let scheduling = scenario.current_settings().with("source.postgres.tables.0.schedule", true);
     scenario.init(&scheduling, &[]);
     scenario.stop(Relay::streaming(&scheduling).await, "TERM").await;
@@ -74,8 +75,8 @@ async fn a_schedule_table_created_by_a_release_keeps_working(mut scenario: Scena
         ))
         .await;
 
-    // The binaries alternate. Run `n` makes event `n` due and delivers it, so event 5 stays
-    // pending.
+    // The binaries alternate. Iteration `n` makes event `n` due and delivers it, so event 5 stays
+    // pending. Each binary also repeats its `init`, which must keep the pending events.
     for (n, settings) in (1..).zip([
         scenario.released_settings(),
         scenario.current_settings(),

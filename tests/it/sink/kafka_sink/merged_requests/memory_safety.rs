@@ -24,7 +24,8 @@ async fn a_rejection_with_a_long_error_text_causes_no_memory_error() {
     fixture.insert_compacted(/* key */ "'k'", 10_000, 10_000).await;
     fixture.outbox.wait_settled_with_parked([]).await;
 
-    // The events with null keys wait in the client together with those of the other topic.
+    // A compacted topic rejects null keys. Such events now wait in the client together with orders,
+    // so that they share a request.
     fixture.fill_connection().await;
     fixture.insert_orders(ORDERS_PER_ROUND).await;
     fixture.insert_compacted(/* key */ "NULL", 10_001, 10_030).await;
@@ -48,6 +49,7 @@ async fn damaged_responses_cause_no_memory_error_and_confirm_no_missing_event() 
 
     for damage in ResponseDamage::ALL {
         fixture.proxy.faults().next_damage = Some(damage);
+        // Only the response to a merged request is damaged, so repeat until one has been sent.
         while fixture.proxy.faults().next_damage.is_some() {
             fixture.insert_orders_behind_a_full_connection().await;
             fixture.outbox.wait_settled_with_parked([]).await;
@@ -80,6 +82,8 @@ impl Fixture {
         topics.create("compacted", 1, 1, &[("cleanup.policy", "compact")]).await;
         let proxy = KafkaProxy::start(&kafka_brokers()).await;
 
+        // A single producer sends all partitions over one connection. A long `producer_expiry`
+        // lets each partition have several batches in flight.
         let sink = json!({"brokers": proxy.address(), "max_producers": 1, "producer_expiry": "1d"});
         let route = json!({"topic": topics.name("order")});
         let outbox = SinkOutbox::create(json!({"kafka": sink}), route.clone()).await;
