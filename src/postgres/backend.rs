@@ -184,11 +184,12 @@ impl Backend for Postgres {
         let mut report = self.wait_until_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
         // This is a notice about the existing rows that the session will not send, if there are
-        // any.
+        // any. It is logged below, once the stream has opened.
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
 
         let action = match &mut report.view {
             Some(view) => take::plan_next_session(&context.config.source, view),
+            // The relay has no stored state, as with a temporary slot.
             None => SessionAction::Stream,
         };
         let opened = match action {
@@ -235,6 +236,7 @@ impl Backend for Postgres {
         };
         let is_permanent = failed.failure.class() != FailureClass::Transient;
         let is_row_unsendable = is_permanent && failed.source_state.unsendable.is_some();
+        // The next session does not continue the overlap of a failed one.
         self.overlap = Overlap::default();
 
         let is_slot_undecodable = is_row_unsendable || publication::is_missing(&failed.failure);

@@ -60,7 +60,7 @@ pub(super) struct Route {
     /// setting, they are empty.
     schema_id_prefix: Bytes,
     /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode
-    /// the key and value.
+    /// the key and value. Its `prefix` has the registry subject of the setting `schema`.
     pub(super) schemas: RouteSchemas,
     /// Turns the column that the setting `trace_context` names into headers for distributed
     /// tracing.
@@ -119,6 +119,7 @@ impl Route {
         let id_converter =
             if config.id_header() == Some("ce_id") { None } else { converters.headers };
 
+        // In `header_names`, the names of the CloudEvents headers start at this index.
         let header_count = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
         let mut message_config = config.message.clone();
         // `expand_payload` can remove the members that are null or empty arrays. An Avro schema may
@@ -231,6 +232,7 @@ impl Route {
             && let Some(subjects) = &self.schemas.json
         {
             let payload = row.message_bytes(&self.message.payload)?;
+            // An SQL NULL is validated as JSON's `null`.
             let payload = payload.as_deref().unwrap_or(b"null");
             // The topic argument is empty, because a route's JSON Schema is the same for all
             // topics.

@@ -213,6 +213,7 @@ impl SharedClient {
             is_withdrawing: false,
             must_report_room: false,
         };
+        // Adopting the conditions as a change reports a broker that is down from the start.
         client.update(conditions);
         Self(Arc::new(Mutex::new(client)))
     }
@@ -609,7 +610,7 @@ impl Client {
         {
             self.store_at_broker(next);
         }
-        // If the lane had other messages in flight, the relay continues one by one, so that a
+        // If the lane also had a valid message in flight, the relay continues one by one, so that a
         // rejection identifies its event.
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::Normal });
     }

@@ -91,8 +91,8 @@ impl Postgres {
         // the next attempt then report the precise cause, such as a reshard.
         let state_changed =
             || Failure::transient("the relay state changed while the session started");
-        // The transaction locks the relay's state row, which an active instance needs to write. The
-        // lease is therefore checked before the slower reads, so that the lock is released
+        // The transaction locks the relay's state row, and so blocks an active instance's writes.
+        // The lease is therefore checked before the slower reads, so that the lock is released
         // quickly if another instance is active.
         if lease::other_holder(session, slot).await?.is_some() {
             return Err(state_changed());
@@ -123,6 +123,7 @@ impl Postgres {
             }
             Some(_) => checkpoint.overlap_until,
         };
+        // Decide whether this session writes receipts, and update the receipt horizon to match.
         self.receipts.prepare(session, source, &mut view).await?;
         log_state_changes(context, &view);
         if let Some(stored) = view.stored.current_state() {

@@ -39,6 +39,8 @@ const SAMPLE_TIMEOUTS: Limits =
 ///   newer servers have are read from the row as JSON, so that they are NULL on an older server
 ///   instead of failing the query.
 /// - `sees_others` says whether the role may see the activity of other roles.
+/// - `synchronized_standbys` has the lag of each slot that the setting `synchronized_standby_slots`
+///   lists. The lag is NULL unless that is an active physical slot.
 /// - `holding` lists the five oldest open transactions, which hold the slot back. It omits
 ///   transactions that are younger than a second, and those without an xid, because they have
 ///   written nothing and so retain no WAL.
@@ -154,7 +156,7 @@ SELECT json_build_object(
 )::text";
 
 /// Counts the duplicates that the *inbox*, the consumers' deduplication table, has detected.
-/// Returns no row if this database has no inbox.
+/// Returns no row if this database has no inbox, or if the role may not read its counter.
 const INBOX_DUPLICATES_SQL: &str = "\
 SELECT coalesce(pg_sequence_last_value(class.oid), 0)
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace

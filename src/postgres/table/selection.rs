@@ -27,7 +27,8 @@ impl Catalog {
         let has_others = self.tables.values().any(|table| !has_hold(table));
 
         // `readable_tables` fails if a table that is configured by name is missing. That was
-        // checked above, and the omitted tables would now count as missing, so it gets no names.
+        // checked above, and the omitted tables would now count as missing, so the call gets a
+        // configuration that names no tables.
         let without_names = PostgresConfig { tables: Vec::new(), ..source.clone() };
         match Self::of(remaining.cloned()).readable_tables(&without_names) {
             Err(failure) if has_others && failure.error_code() == Some(MISSING_COLUMN_CODE) => {

@@ -106,6 +106,7 @@ impl Operation<'_> {
     /// fails as poison, the caller must find out which one is at fault.
     pub(super) fn failure(self, code: &str, is_server_fault: bool) -> Failure {
         let Self { service, action, region, destination } = self;
+        // This is "queue" or "topic".
         let word = service.name_rules().word;
         let subject = format!("{word} `{destination}`");
 
@@ -190,6 +191,7 @@ impl Operation<'_> {
         if self.sends_messages() {
             failure.unacknowledged().with_scope(FailureScope::Unknown)
         } else {
+            // This has the code and kind that `unacknowledged` sets, but no event is in doubt.
             failure.code("unconfirmed").with_kind(FailureKind::TimedOut)
         }
     }

@@ -13,6 +13,7 @@ pub fn amazon_response(bytes: &[u8]) {
     if let Some(batch) = BatchResponse::from_sqs(bytes).or_else(|| BatchResponse::from_sns(bytes)) {
         // A complete JSON or XML document ends with one of these characters.
         assert!(String::from_utf8_lossy(bytes).trim_end().ends_with(['}', ']', '>']));
+        // A batch has at most ten entries.
         for index in 0..10 {
             if let EntryStatus::Failed { code, .. } = batch.status(index) {
                 codes.extend(code);

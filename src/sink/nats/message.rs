@@ -65,7 +65,8 @@ pub(super) fn parse_reply(subject: &str, payload: &[u8]) -> Reply {
             let (class, fix) = match err_code {
                 MESSAGE_TOO_LARGE => (FailureClass::Poison, "raise the stream's `max_msg_size`"),
                 HEADERS_TOO_LARGE => (FailureClass::Poison, "send less than 64 KiB of headers"),
-                // The stream, account or server is full. That is no fault of the event, so it is retried until there is room.
+                // The stream, account or server is full. That is no fault of the event, so it is
+                // retried until there is room.
                 ACCOUNT_RESOURCES_EXCEEDED | INSUFFICIENT_RESOURCES | STREAM_STORE_FAILED => (
                     FailureClass::Transient,
                     "consume messages, or raise the limits of the stream, account or server",

@@ -49,6 +49,7 @@ pub(super) struct Queue {
 /// A way in which a queue loses messages that it has confirmed, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LossRisk {
+    /// The rest of a sentence whose subject is the queue, such as "is not durable".
     pub(super) message: Cow<'static, str>,
     pub(super) fix: Cow<'static, str>,
 }
@@ -256,6 +257,7 @@ mod tests {
     #[test]
     fn a_plain_durable_queue_loses_nothing() {
         assert_eq!(classic_queue_risks(&json!({}), &json!({})), []);
+        // Older brokers write an empty map as an empty list.
         assert_eq!(
             classic_queue_risks(&json!([]), &json!([])),
             [],
@@ -273,6 +275,7 @@ mod tests {
         assert_eq!(classic_queue_risks(&rejects, &json!({})), []);
         let by_policy = json!({"overflow": "reject-publish-dlx"});
         assert_eq!(classic_queue_risks(&json!({"x-max-length": 5}), &by_policy), []);
+        // Without a length limit, the queue is never full.
         assert_eq!(
             classic_queue_risks(&json!({"x-overflow": "drop-head"}), &json!({})),
             [],

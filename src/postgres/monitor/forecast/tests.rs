@@ -235,7 +235,8 @@ fn samples_are_bounded_however_short_the_interval() {
 }
 
 proptest! {
-    /// `rate` is in bytes per interval. An interval deviates from it by up to 50%, and the next one compensates.
+    /// `rate` is in bytes per interval. An interval deviates from it by up to 50%, and the next one
+    /// compensates.
     #[test]
     fn steady_growth_with_noise_is_forecast_within_a_fifth(
         rate in MIB..500 * MIB,
@@ -253,7 +254,8 @@ proptest! {
         }
     }
 
-    /// Each step writes WAL. Before that, the slot may catch up, or the WAL may move backwards as after a failover.
+    /// Each step writes WAL. Before that, the slot may catch up, or the WAL may move backwards as
+    /// after a failover.
     #[test]
     fn every_forecast_is_between_zero_and_the_maximum(
         steps in prop::collection::vec((0..100 * MIB, 0_u8..4), 1..200),

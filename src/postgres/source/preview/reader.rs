@@ -88,7 +88,8 @@ pub(super) struct Output {
     batches: mpsc::Sender<Batch>,
     window: Window,
     health: Arc<Mutex<Health>>,
-    /// The preview has no position in the WAL, so it numbers its pages instead.
+    /// The number of the last page sent. The preview has no position in the WAL, so it numbers its
+    /// pages instead. Number 1 is the empty batch of [`Self::report_start`].
     last_page: Lsn,
 }
 

@@ -30,8 +30,8 @@ use crate::primitives::failure::Failure;
 /// How many new rows one scan keeps in memory. The next round lists the rest.
 const MAX_LISTED_ROWS: usize = 50_000;
 
-/// The preview fails if a table has more rows without a rank. This bounds the memory that their
-/// digests take.
+/// The preview fails if a table has more than this many rows without a rank. This bounds the memory
+/// that their digests take.
 const MAX_UNRANKED_ROWS: usize = 10_000_000;
 
 /// After this many new rows without a rank, the digests of deleted rows are dropped.

@@ -51,7 +51,7 @@ enum Stage {
     /// Takes a snapshot together with the end of the WAL.
     Snapshot,
     /// Reads the catalog, if another client's transaction has ended since the last read, or a
-    /// backfill waits for the relay's role to be granted access to its table.
+    /// backfill waits for a grant or for a column that its survey did not find.
     Catalog,
     /// Tells the reader which tables it may stream.
     Gate,
@@ -62,11 +62,11 @@ enum Stage {
     Coverage,
     /// Stores the new pins and progress, if there are any.
     Write,
-    /// Finds the end of the write in the WAL.
+    /// Reads the end of the WAL if `Write` has stored something, to find the barrier.
     Barrier,
     /// Applies the written state to the gate and the surveys.
     Replan,
-    /// Decides whether the next step needs a new session.
+    /// Decides whether the session must end, so that a backfill or polling can follow, for example.
     Reopen,
     /// Finds out whether `init` has migrated a state of format 0.
     Format,
@@ -103,6 +103,7 @@ impl Tracker {
             stages.swap(0, 1);
         }
         stages.reverse();
+        // The stages are popped from the end, so `EarlyCoverage` runs first.
         if self.permit.has_state && self.permit.is_unwritable && self.config.drain.is_none() {
             stages.push(Stage::EarlyCoverage);
         }
@@ -141,8 +142,9 @@ impl Tracker {
         self.schedule.on_check_completed(now);
 
         match self.closing {
-            // If that check has stored no later position, the stop is complete. Otherwise the WAL
-            // has grown, so its end is read again.
+            // `closing` is set during a clean stop. The stop is complete if this check was its
+            // verification, and has stored no later position. Otherwise the WAL may have grown, so
+            // its end is read.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
                 effects.final_position = Some(end);
             }
@@ -298,11 +300,12 @@ impl Tracker {
         Some(Query::Survey { state, tables })
     }
 
-    /// Returns the change to store, if any. Writes of relay state never cause another write, so an
-    /// idle server stays idle.
+    /// Returns the change to store, if any. One write of the stored state never causes another,
+    /// so an idle server stays idle.
     fn prepare_write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
-        // Zero means that the tracker has not written yet.
+        // `written_to` is the end of the WAL after the tracker's last write, or zero before the
+        // first.
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }

@@ -104,6 +104,8 @@ fn creation_time(config: &TableConfig, table: Option<&Table>, times: &str) -> Op
         .into_iter()
         .map(|(name, type_oid, value)| (Column { name: unescape_string(&name), type_oid }, value))
         .unzip();
+    // Prefer the stored column that is now the table's creation time column, whatever its name was
+    // then. If there is none, choose a column by its stored name.
     let by_history = table.and_then(|table| {
         let current = table.shape.columns.get(table.shape.receipt_time?)?;
         columns.iter().position(|stored| table.resolver.current_name(&stored.name) == current.name)

@@ -1,10 +1,11 @@
 //! Tests migrations that add or replace columns without leaving any value in doubt, so that the
 //! relay must not hold an event.
 //!
-//! The outbox starts with its key in `order_id`. Each migration also writes events.
-//! `written_columns` maps each column that they fill to a JSON pointer, which says where its value
-//! is in the expected record. `end_deployment` compares the delivered records with the expected
-//! ones, and `finish` does so for the parked, scheduled and resent events.
+//! The outbox starts with its key in `order_id`. `begin_deployment` and each migration write
+//! events. `written_columns` maps each column that those events fill to a JSON pointer, which says
+//! where its value is in the expected record. `end_deployment` starts the relay if it is down, and
+//! compares the delivered records with the expected ones. `finish` compares the parked, scheduled
+//! and resent events. In a migration, `$table` stands for the outbox and for its schedule table.
 
 use serde_json::json;
 
@@ -26,7 +27,7 @@ async fn an_optional_header_column_is_added_and_renamed_in_one_tenant(mut fixtur
     fixture.written_columns.insert("trace", TRACE_HEADER);
     fixture.migrate("ALTER TABLE $table ADD trace text").await;
     fixture.end_deployment().await;
-    // A relay describes every table when it starts, so it then knows the new column.
+    // Restart the relay. It describes every table when it starts, so it then knows the new column.
     fixture.stop_relay().await;
     fixture.write_events().await;
     fixture.end_deployment().await;
@@ -63,6 +64,7 @@ async fn a_key_and_an_id_are_replaced_without_a_hold(mut fixture: Fixture) {
                     ALTER TABLE $table RENAME wide_id TO id";
     fixture.begin_deployment().await;
     fixture.migrate(widen_id).await;
+    // Dropping the old `id` has also dropped the primary key.
     fixture.sql.run("ALTER TABLE outbox ADD PRIMARY KEY (id)").await;
     fixture.end_deployment().await;
     fixture.finish().await;

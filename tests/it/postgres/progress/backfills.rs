@@ -94,6 +94,7 @@ async fn a_writer_within_the_range_is_awaited(fixture: Fixture) -> ScenarioResul
             waiting_for_writer_condition(&writer).await
         ))
         .await;
+    // An unthrottled relay finishes the backfill from the stored cursor.
     relay.kill();
     writer.run("COMMIT").await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
@@ -105,6 +106,7 @@ async fn later_rows_are_left_to_the_slot(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[UNPUBLISH_OUTBOX, PUBLISH_OUTBOX].join(";")).await;
     fixture.insert_filler_rows(60).await;
+    // Let a very slow backfill measure its range, and interrupt it after its first event.
     let mut relay = Relay::start(&fixture.throttled_settings().with("max_rate", 1));
     relay.wait_printed(1).await;
     relay.kill();
@@ -160,7 +162,7 @@ async fn a_resend_does_not_overtake_the_backlog(fixture: Fixture) -> ScenarioRes
     let relay = Relay::streaming(&fixture.throttled_settings()).await;
     Relay::run_command_line(&fixture.settings, &format!("pgoutbox resend --id {id} --no-wait"));
     // The resent event is the third delivery.
-    wait_until("the replay", async || delivered_numbers(&relay).get(2).copied()).await;
+    wait_until("the resend", async || delivered_numbers(&relay).get(2).copied()).await;
     expect_equal(&delivered_numbers(&relay), &[1, 2, 2])
 }
 
@@ -222,7 +224,7 @@ async fn a_pruned_table_leaves_no_cursor(fixture: Fixture) -> ScenarioResult {
         fixture.settings.clone().with("source.postgres.tables", vec!["public.other"]);
     let (succeeded, _) =
         fixture.try_admin_command(&without_outbox, &["init", "--prune", "--create-table"]);
-    assert!(succeeded);
+    assert!(succeeded, "`init --prune` failed");
     fixture.admin_command(&["init", "--existing", "send"]);
     fixture.insert_event(2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await

@@ -23,6 +23,7 @@ const REPLACE_OUTBOX: &str = "DROP TABLE outbox; CREATE TABLE outbox (LIKE origi
 async fn a_replaced_table_keeps_its_order_however_it_is_repaired(
     fixture: Fixture,
 ) -> ScenarioResult {
+    // Keep the fixture's table as the unpublished template `original`, for each new `outbox`.
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
     fixture.run_sql("ALTER TABLE outbox RENAME TO original").await;
     fixture.run_sql("CREATE TABLE outbox (LIKE original INCLUDING ALL)").await;
@@ -35,6 +36,7 @@ async fn a_replaced_table_keeps_its_order_however_it_is_repaired(
     run_printed_fix(&fixture, &mut relay, "is not in publication").await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
+    // Let the relay finish with this table before it is dropped.
     fixture.wait_processed().await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 
@@ -81,7 +83,8 @@ async fn a_new_tenant_waits_for_its_grant_until_one_has_gone_without(
     fixture.run_sql(&insert_event_sql("outbox_3", 3)).await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await?;
 
-    // The relay now expects no grant for further tenants.
+    // The relay now expects no grant for further tenants. It streams event 5, although it cannot
+    // backfill event 4.
     add_tenant_with_gap(&fixture, "outbox_4", 4).await;
     expect_first_deliveries(&relay, &[1, 2, 3, 5]).await
 }
@@ -117,6 +120,7 @@ async fn run_printed_fix(fixture: &Fixture, relay: &mut Relay, reason: &str) {
         relay.wait_status(reason, |status| status["reason"].to_string().contains(reason)).await;
     // A halted relay has a separate fix. A blocked one appends it to the reason.
     let spans = code_spans(status["fix"].as_str().or(status["reason"].as_str()).unwrap());
+    // Of the texts in backticks, the SQL statements start with a capital and have several words.
     for sql in
         spans.iter().filter(|span| span.starts_with(char::is_uppercase) && span.contains(' '))
     {

@@ -42,6 +42,7 @@ async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server)
         (on_standby.lsn("SELECT pg_last_wal_replay_lsn()").await >= end).then_some(())
     })
     .await;
+    // This connection to the standby outlasts its promotion.
     let promoted = standby.cluster().connect(database.name()).await;
     primary.kill();
     standby.promote().await;

@@ -42,7 +42,7 @@ async fn held_events_are_listed_and_delivered_by_retry(server: Server) {
     assert!(sent_among(1..=3) == [1, 2, 3] && sent_among(4..=5) == [4, 5], "{sent:?}");
     fixture.database.wait_parked([]).await;
     assert!(list_parked(&fixture.settings, &[]).is_empty());
-    assert_eq!(relay.pid(), relay_pid);
+    assert_eq!(relay.pid(), relay_pid, "the relay was restarted");
 }
 
 async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Server) {
@@ -55,7 +55,8 @@ async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Serve
 
     // `skip` requires a reason, and changes nothing with `--dry-run`.
     let id = fixture.database.event_id(1).await;
-    assert!(!run_parked(&fixture.settings, &["skip", "--id", &id]).status.success(), "no reason");
+    let without_reason = run_parked(&fixture.settings, &["skip", "--id", &id]);
+    assert!(!without_reason.status.success(), "`skip` succeeded without a reason");
     let skip = ["skip", "--id", &id, "--reason", "sent by hand"];
     let shown = run_parked_ok(&fixture.settings, &[&skip[..], &["--dry-run"]].concat());
     assert!(shown.contains(&id), "{shown}");
@@ -94,7 +95,8 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
 
     let events = wait_listed(&fixture.settings, 3).await;
     let causes: Vec<&str> = events.iter().map(|event| event["code"].as_str().unwrap()).collect();
-    // Both orders are too large for their topic, whereas the refund is rejected for its timestamp.
+    // Both orders are too large for their topic. The refund has another cause, because
+    // `REJECT_ALL_EVENTS` rejects events for their timestamps.
     assert_eq!(causes[0], causes[1]);
     assert_ne!(causes[0], causes[2]);
 
@@ -125,7 +127,7 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
 
     for arguments in [&["retry"][..], &["skip", "--reason", "none"]] {
         let output = run_parked(&fixture.settings, arguments);
-        assert!(!output.status.success(), "{arguments:?} chose something");
+        assert!(!output.status.success(), "{arguments:?} succeeded without a filter");
         assert!(String::from_utf8_lossy(&output.stderr).contains("--all"), "{output:?}");
     }
     // Only event 1 matches both filters, so the other two remain.
@@ -144,7 +146,7 @@ async fn without_a_running_relay_list_works_and_skip_fails(server: Server) {
     let output = run_parked(&fixture.settings, &["list"]);
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains(&fixture.database.event_id(1).await));
-    assert!(!output.stderr.is_empty(), "it does not say that no relay answers");
+    assert!(!output.stderr.is_empty(), "`list` does not warn that no relay answers");
 
     let output = run_parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");

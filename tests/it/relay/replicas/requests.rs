@@ -38,8 +38,8 @@ async fn a_request_that_was_not_accepted_in_time_never_runs(server: Server, mode
     assert_eq!(code, 503, "{body}");
     assert_contains(&body, "the request was not carried out");
 
-    // The active instance is running again. Give it time to find the expired request in the
-    // database, before the later skip overwrites that request.
+    // The active instance is running again. Give it two of the monitor's intervals to find the
+    // expired request in the database, before the later skip overwrites that request.
     standby.wait_for_samples(2).await;
     fixture.assert_only_a_later_skip_runs(&standby).await;
 }
@@ -59,6 +59,7 @@ async fn a_request_that_the_network_delays_never_runs_late(server: Server) {
     proxy.resume();
     assert_eq!(code, 503, "{body}");
 
+    // Give the delayed statements time to arrive, and the active instance time to act on them.
     standby.wait_for_samples(2).await;
     fixture.assert_only_a_later_skip_runs(&standby).await;
 }
@@ -70,6 +71,7 @@ async fn a_standby_checks_its_token_and_passes_errors_on(server: Server) {
     let protected_standby = active.start_standby(&protected).await;
     fixture.park_invoices(1).await;
 
+    // `post_parked` sends no token, whereas the commands below take it from their settings.
     let request = fixture.skip_request(1).await;
     let (code, body) = protected_standby.post_parked(&request).await.unwrap();
     assert_eq!(code, 401, "{body}");

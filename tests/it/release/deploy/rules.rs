@@ -72,7 +72,7 @@ fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
             let name = assertion["alertname"].as_str().unwrap();
             let alerts = assertion["exp_alerts"].as_array().unwrap();
             let [seen_silent, seen_firing] =
-                coverage.get_mut(name).unwrap_or_else(|| panic!("a test of no rule: {name}"));
+                coverage.get_mut(name).unwrap_or_else(|| panic!("unknown rule in a test: {name}"));
             if alerts.is_empty() {
                 *seen_silent = true;
             } else {
@@ -82,7 +82,7 @@ fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
     }
 
     coverage.retain(|_, [seen_silent, seen_firing]| !(*seen_silent && *seen_firing));
-    assert!(coverage.is_empty(), "seen [silent, firing]: {coverage:?}");
+    assert!(coverage.is_empty(), "rules lack a [silent, firing] test: {coverage:?}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn the_prometheus_rules_match_the_built_in_rules() {
     let defaults = AlertRule::defaults(runbook_folder);
     for name in rules.keys() {
         let is_known = defaults.iter().any(|rule| rule.name == *name);
-        assert!(is_known, "`{name}` is no rule of the relay");
+        assert!(is_known, "the relay has no built-in rule `{name}`");
     }
 
     for default in &defaults {

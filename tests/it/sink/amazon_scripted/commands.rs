@@ -45,6 +45,7 @@ async fn check_verifies_a_queue_without_sending() {
     let output = passing_check(&outbox.settings.clone().with("routes.0.queue", "mail"));
     assert!(output.contains("standard queue"), "{output}");
 
+    // `fail` makes every call of an action, or every call for a queue, return this error code.
     server.fail("GetQueueAttributes", "AccessDenied");
     let output = passing_check(&outbox.settings);
     assert!(output.contains("sqs:GetQueueAttributes"), "{output}");

@@ -47,8 +47,8 @@ impl Fixture {
     /// event 3 has failed.
     ///
     /// The relay abandons the key after four attempts, which take 6 s. A command may take longer
-    /// than that, so the caller must first keep the resend stuck, for example by stopping the
-    /// relay.
+    /// than that. So before the caller runs one, it must prevent further attempts, for example by
+    /// stopping the relay.
     pub(super) async fn start_resend_stuck_at_event_3(&self, selection: &str) {
         self.respond_by_event_number(|n| if n == 3 { 401 } else { 204 });
         self.assert_exit_and_output(0, &format!("resend {selection} --no-wait"), "");
@@ -86,6 +86,7 @@ async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
         "key `order/a` of `public.outbox` at `/events`",
     );
     relay.wait_status("the warning", |it| it["problems"].to_string().contains("order/a")).await;
+    // `status` suggests the repair, which fails while the webhook still rejects the events.
     fixture.assert_exit_and_output(0, "status", "--incomplete`");
     fixture.assert_exit_and_output(1, "resend --incomplete", "could not be repaired");
     fixture.respond_by_event_number(|_| 204);
@@ -120,7 +121,7 @@ async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
     proxy.resume();
 
     // The row of the newest event is gone, so no further resend can complete the key. It stays
-    // listed until it is dismissed.
+    // listed until it is dismissed, and dismissing the unrelated key `b` does not remove it.
     fixture.assert_exit_and_output(1, "resend", "was deleted");
     fixture.assert_exit_and_output(0, "resend --all", "3 of 3 events");
     fixture.assert_exit_and_output(1, "resend --incomplete", "--dismiss");
@@ -282,6 +283,7 @@ async fn a_key_whose_route_changes_is_listed_until_it_is_dismissed() {
         "resend",
         "key `order/a` of `public.outbox` (the routes changed",
     );
+    // Even a complete resend under the new route leaves the key listed.
     fixture.assert_exit_and_output(0, "resend --all", "");
     fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
     fixture.assert_key_ends_on(4);

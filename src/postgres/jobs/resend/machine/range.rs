@@ -36,7 +36,8 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::resend::{FailedAttempt, message_with_fix};
 use crate::report::resend::ResendCursor;
 
-/// A job with its position. Every change to what is stored about the job goes through this type.
+/// A job with its cursor and open range. Every change to what is stored about the job goes through
+/// this type.
 #[derive(Debug)]
 pub(super) struct JobRange {
     job: ResendJob,
@@ -92,8 +93,9 @@ impl JobRange {
         &self.job
     }
 
-    /// Returns the job as it must be stored. The layout gets a copy of the position, which later
-    /// reveals whether an earlier release has advanced the job without updating the layout.
+    /// Returns the job as it must be stored. The layout gets copies of the cursor and `started`,
+    /// which later reveal whether an earlier release has advanced the job without updating the
+    /// layout.
     pub(super) fn stored_form(&self) -> ResendJob {
         let layout = ResendLayout {
             cursor: self.job.progress.cursor.clone(),
@@ -173,7 +175,7 @@ impl JobRange {
     }
 
     pub(super) fn is_reserved(&self, key: i64) -> bool {
-        // Positions are ordered by the table's name, and then by key.
+        // `started` is a table's name and a key, and such pairs are compared in that order.
         let position = (self.stored_cursor().table, key);
         self.job.progress.started.as_ref().is_some_and(|started| position <= *started)
     }
@@ -191,6 +193,7 @@ impl JobRange {
     /// restart.
     pub(super) fn checkpoint(&mut self, replay: &KeyReplay, place: i64) {
         self.set_cursor(JobCursor::Within { key: replay.number(), place });
+        // `ordering_key` is `None` for an event that has no ordering key.
         if replay.key().ordering_key.is_some() {
             self.layout.key = Some(replay.key().identity());
         }
@@ -279,6 +282,7 @@ impl JobRange {
     /// unfinished keys.
     pub(super) fn abandon_unfinished_keys(&mut self, list: &mut IncompleteList) {
         self.record_incomplete_table(IncompleteCause::Canceled, list);
+        // The wait reason says why the rows cannot be read.
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
