@@ -1,4 +1,5 @@
-//! Fuzzes the templates of a route's topic, key, headers and value. Any JSON that they produce must be valid.
+//! Fuzzes the templates of a route's topic, key, headers and value. Any JSON that they produce must
+//! be valid.
 
 #![no_main]
 

@@ -67,6 +67,7 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
 
     let sink_findings = sinks::check(config, sample).await?;
     let mut findings = [source_findings, config_findings, sink_findings].concat();
+    // A column hold can fail several checks. Report each hold only once.
     drop_consequences_of_holds(&mut findings);
     Ok(findings)
 }
@@ -122,6 +123,7 @@ async fn check_shard(
     preflight: &Preflight,
     session: Option<&SqlSession>,
 ) -> Vec<Finding> {
+    // This is set if the relay is configured to poll, but must first read the rest of its slot.
     let pending_drain = preflight.pending_drain(&config.source);
     let Preflight { slot, members, is_outside_set, catalog_cache, .. } = preflight;
     let mut findings = preflight.findings.clone();

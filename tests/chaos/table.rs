@@ -103,8 +103,7 @@ impl Shape {
             mark,
             ids: if for_old_binary { IdKind::Uuid } else { ids },
             // The relay sends an updated row with a NULL `xid` again, unless the time column is
-            // named `created_at`. A table with such rows therefore always uses that
-            // name.
+            // named `created_at`. A table with such rows therefore always uses that name.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
             layout: layouts[rng.random_range(0..layout_count)],
@@ -207,6 +206,7 @@ impl Table {
     }
 
     /// Returns SQL that makes this plain table the default partition of a new table with its name.
+    /// The SQL drops the old primary key, `primary_key_name`, and also creates partition 1.
     pub fn conversion_sql(&self, primary_key_name: &str) -> String {
         let Self { name, index, .. } = self;
         let old = self.name_after_conversion();

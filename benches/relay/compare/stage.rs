@@ -341,6 +341,7 @@ impl Proxies {
 async fn start_cluster() -> (PrivateKafka, Proxies) {
     let properties = vec![
         ("min.insync.replicas", "2".to_owned()),
+        // Restore Kafka's default, which `PrivateKafka` shortens for the tests.
         ("replica.lag.time.max.ms", "30000".to_owned()),
     ];
     let options = KafkaOptions {

@@ -57,6 +57,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     // A fixable failure, such as a missing table or privilege, is already reported by the checks of
     // the source.
     if let Some(failure) = sample.failure.filter(|it| it.class() != FailureClass::Fixable) {
+        // The message reads "destinations of existing rows are not checked".
         findings.push(Finding::not_checked(
             "routes",
             "destinations of existing rows are",

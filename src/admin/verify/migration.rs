@@ -124,7 +124,7 @@ impl Migration<'_> {
     /// or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
-        // `others` is sorted with the most similar names first.
+        // `others` starts with the names that are most similar to those of the expected topics.
         let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
         if cluster.has_route_to_any_topic()
@@ -152,6 +152,7 @@ impl Migration<'_> {
         cluster: &Cluster<'_>,
         topics_of_rows: &BTreeSet<String>,
     ) -> Vec<String> {
+        // These are the routes and topics that the configuration selects for the compared records.
         let MigrationReport { routes, expected_topics, .. } = &self.report;
         let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
         let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));

@@ -22,7 +22,7 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
     }
     table.set("columns", columns);
     // Some frameworks have no aggregate ID column, and keep the ordering key inside a JSON column.
-    // `guess.key` is then its path.
+    // `guess.key` is then the key's path within that column, starting with the column's name.
     if let Some(key) = guess.key {
         table.set("order_by", vec![Node::from(key)]);
     }

@@ -134,8 +134,8 @@ impl State {
     /// Pins a table at its current progress. A backfill under way would not include the newly
     /// missed rows, so it starts over.
     ///
-    /// If the table is already pinned, it gets the stronger of the two repairs, in the order `Poll
-    /// < Backfill < Requested`. The first reason is kept, unless it was a rename. A rename
+    /// If the table is already pinned, it gets the stronger of the two repairs, in the order
+    /// `Poll < Backfill < Requested`. The first reason is kept, unless it was a rename. A rename
     /// alone loses no rows, so keeping that reason would hide the new gap.
     pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
         if sabotage::active(Fault::NeverPin) {
@@ -280,8 +280,8 @@ impl State {
     pub fn detach_slot(&mut self) {
         let checkpoint = &mut self.checkpoint;
         checkpoint.source = Source::Tables;
-        // These flags say that the slot with the relay's name is still its own, and must be dropped
-        // rather than read again.
+        // These flags say that the slot of the configured name still belongs to this relay, and
+        // must be dropped rather than read again.
         checkpoint.owns_slot = true;
         checkpoint.discards_slot = true;
         // The slot will repeat no more rows. This forgets the completed backfills, and pins the

@@ -40,7 +40,7 @@ pub struct OtherStatus {
     sent: String,
     /// SQL conditions that also select the rows that had an other status, and were then *reset* to
     /// `unsent`. Only a relay that polls by the status column sends an updated row, so with any
-    /// other relay it may still be undelivered.
+    /// other relay a reset row may still be undelivered.
     reset_conditions: Vec<String>,
 }
 

@@ -1,10 +1,10 @@
 //! Tracks the live events that an ordering key receives while it is being resent.
 //!
-//! A resent key must end on its newest event. The resender therefore has the core *watch* the key,
-//! as one of a set that is also called a watch. The key's live events are delivered as usual, but
-//! also *noted*: their IDs are kept, so that the resender can send them again after the old events.
-//! A busy key would never end that way, so once few noted events remain, its new live events are
-//! briefly *held back* here. The caller must send the events that a method returns.
+//! A resent key must end on its newest event. The resender therefore has the core *watch* the key.
+//! The keys that are watched together form one *watch*. A watched key's live events are delivered
+//! as usual, but also *noted*: their IDs are kept, so that the resender can send them again after
+//! the old events. A busy key would always have new noted events, so once few remain, its new live
+//! events are briefly *held back* here. The caller must send the events that a method returns.
 //!
 //! | State of a key | Its live events | The state ends when |
 //! |---|---|---|
@@ -12,8 +12,9 @@
 //! | Watched | Are noted and sent | `end_key` finds few noted events, or the key is unwatched |
 //! | Holding | Are held back | `end_key` finds no noted events, or the hold is released or times out |
 //!
-//! A key is given as its `u64` hash. A failure *pauses* the key: its later resent events are
-//! withheld until the resender resumes it, which keeps their order.
+//! A key is given as its `u64` hash. If a resent event fails, the submodule `reporter` *pauses* its
+//! key: the key's later resent events are withheld until the resender resumes it, which keeps their
+//! order.
 
 mod reporter;
 

@@ -275,8 +275,8 @@ impl RelayStatus {
         !self.paused.is_empty() && self.sinks.iter().all(|sink| self.is_paused(&sink.name))
     }
 
-    /// Replaces the paused sinks while no session is running. Each keeps the `events` that the last
-    /// session reported, except in a standby, which has no events.
+    /// Replaces the paused sinks while no session is running. Each keeps the count of waiting
+    /// events that the last session reported, except in a standby, which has no events.
     pub fn set_pauses_between_sessions(&mut self, mut pauses: Vec<PausedSink>) {
         for pause in &mut pauses {
             if !matches!(self.state, State::Standby { .. })
@@ -530,6 +530,7 @@ mod tests {
         };
         let causes =
             [cause("1", "a", "no `a`"), cause("2", "b", "no `b`"), cause("3", "a", "still no `a`")];
+        // Event 3 has the same destination and error code as event 1, so its failure is omitted.
         let reason = "1: no `a`; 2: no `b`; 3";
         assert_eq!(State::blocked_by(&causes), blocked(reason));
         assert_eq!(State::halted_by(&causes), halted(reason, Some("create `a`; create `b`")));

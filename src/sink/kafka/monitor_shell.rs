@@ -136,6 +136,8 @@ impl MonitorShell {
     /// progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
+        // After a withdrawal, accept events again once there are new producers and a broker has
+        // answered.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -155,6 +157,7 @@ impl MonitorShell {
         }
         self.next_retirement_check = now + OBSERVATION_INTERVAL;
 
+        // A topic is not idle if it was used since the relay read its oldest unconfirmed event.
         self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
         for topic in self.active_topics.values() {
@@ -185,6 +188,7 @@ impl MonitorShell {
         }
     }
 
+    /// Tells the monitor that the relay's window is full, so that a silent leader times out sooner.
     pub(super) fn on_window_full(&mut self) {
         self.monitor.on_window_full();
     }

@@ -83,8 +83,8 @@ impl KafkaSink {
     /// | `Fixable` | In a test start, a named topic is missing, or the user may not use or create it |
     /// | `Transient` | With [`BrokerWait::Required`], no broker has answered |
     pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
-        // If the relay creates topics, the brokers must not create them first with their own
-        // defaults.
+        // A test start must create no topic. If the relay creates topics, the brokers must not
+        // create them first with their own defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
         let client_properties =
             properties::client(options.config, options.client_id, disable_auto_creation);
@@ -200,6 +200,7 @@ fn connect(
             None => wait_for_topic(shared, &producers.first, name, &brokers_auto_create),
         };
         if let Err(failure) = found {
+            // This report tells the caller of the test start which topic has failed.
             let destination = Some(name.clone());
             shared.mailbox.put(Report::Blocked { destination, failure: failure.clone() });
             return Err(failure);
@@ -227,6 +228,7 @@ fn connect_first_producer(
         // Close the client during the backoff, because it would otherwise reconnect within about
         // 100 ms.
         drop(producers);
+        // Sleep until `retry_at`. The loop is needed because `park_timeout` can return early.
         let retry_at = Instant::now() + LOGIN_BACKOFF;
         while let Some(remaining) = retry_at.checked_duration_since(Instant::now()) {
             thread::park_timeout(remaining);

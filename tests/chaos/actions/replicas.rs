@@ -1,5 +1,5 @@
 //! Defines chaos actions that use an active instance and its standby as one relay. If the relay
-//! has no standby instances, they start them, and usually stop them afterwards.
+//! has no standby instances, an action starts some, and usually stops them afterwards.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ pub fn send_requests_to_standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     })
 }
 
-/// Starts a resend, whose notification goes to the standbys.
+/// Runs `pgoutbox resend`, which stores its request and then notifies the standbys of it.
 fn resend(walk: &mut Walk, relay: usize) -> Result {
     let Some(key) = newest_key_with_row(walk) else { return Ok(()) };
     let timeout_ms = walk.random_command_timeout_ms();

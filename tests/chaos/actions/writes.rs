@@ -42,6 +42,7 @@ pub fn savepoint(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(!events.is_empty() && leave_transaction_open(walk, Batch { sql, events })?)
 }
 
+/// Writes random events in a transaction, and rolls it back.
 pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     let sql = walk.random_batch().sql;
     let written = !sql.is_empty() && walk.sql.execute_unless_locked(&format!("BEGIN; {sql}"))?;
@@ -58,6 +59,7 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.run_as_application(&read)? {
         return Ok(false);
     }
+    // The relays keep working while the transaction is open between its read and its write.
     pause_ms(300);
     let mut batch = Batch::default();
     walk.append(&mut batch, Some(table), Kind::Plain);
@@ -86,6 +88,7 @@ pub fn update(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.execute_unless_locked(&format!("UPDATE {name} SET note = {} WHERE {condition}", walk.step))
 }
 
+/// Locks one or two recent rows in a transaction that stays open for a few steps.
 pub fn lock_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some((name, condition)) = pick_rows(walk) else { return Ok(false) };
     let sql = format!("SELECT FROM {name} WHERE {condition} FOR UPDATE");

@@ -92,6 +92,7 @@ fn stream_to_end(url: &str, start_command: &str) {
     let application_name = "recorded";
     let mut connection =
         Connection::connect(&settings, application_name, /* wal_sender_timeout */ None).unwrap();
+    // The login fuzzer also runs `IDENTIFY_SYSTEM`, so its seed needs the server's answer.
     connection.identify().unwrap();
     let timeout = Duration::from_secs(60);
     let max_message_bytes = 1 << 20;

@@ -80,6 +80,7 @@ impl ReceiptSearch {
         wanted: &mut WantedKeys,
     ) -> Result<(), Failure> {
         let Expectation { relay, table, state, slots, .. } = expected;
+        // The audit omits a table without a creation time (see `scope::omission_reason`).
         let Some(column) = table.creation_time() else { return Ok(()) };
         let created = if wanted.lacks_time { None } else { wanted.created };
         // `earliest` is the time from which the wanted receipts can have been written. A receipt is
@@ -110,8 +111,8 @@ impl ReceiptSearch {
         // event that is delivered meanwhile is therefore found either here, or by the final
         // search of the receipts below.
         let any_place = None;
-        // The closure always supplies the audited table's configuration, because the events of
-        // other tables are ignored.
+        // The two closures supply the audited table's configuration and description for every
+        // event, because the events of other tables are ignored.
         for event in
             stored_identities(session, slots, any_place, |_| Some(&table.config), |_| Some(table))
                 .await?
@@ -132,8 +133,8 @@ impl ReceiptSearch {
             }
         }
 
-        // Search all write times of every source that the table may have had before a rename or
-        // restore.
+        // Search all write times of every receipt source that the table may have had before a
+        // rename or restore.
         let all_sources = ReceiptSource::all(session, relay).await?;
         for source in ReceiptSource::of_table(&all_sources, table, state) {
             for written in [(earliest, None), (None, earliest)] {

@@ -118,6 +118,7 @@ impl Cleaning {
                 let mut parts = Vec::new();
                 for partition in partitions {
                     let mut part = PlannedPart::deleting_rows(session, &table, &partition).await?;
+                    // The default partition is never dropped, so its expired rows are deleted.
                     if !partition.is_default {
                         part.partition_to_drop = Some(partition);
                     }
@@ -196,8 +197,9 @@ impl Cleaning {
             return Ok(CleaningStep::InProgress);
         }
 
-        // The sweep is over. Its partition is dropped if every block was examined, and no row must
-        // be kept.
+        // The sweep is over. Its partition is dropped if every block was examined, and it has no
+        // row that must be kept. `needed` counts the rows that a reader, a parked event or a resend
+        // still needs.
         if let Some(part) = self.current.take() {
             self.found.add(&part.found);
             if let Some(partition) = part.partition_to_drop
@@ -292,6 +294,7 @@ impl Cleaning {
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
 
+        // `answer` is the older name of the log field `result`.
         debug!(
             partition = partition,
             result = answer,
@@ -408,6 +411,7 @@ impl Cleaning {
         }
 
         if *unaccounted > 0 {
+            // `set_name` is this relay's slot name, without a shard's suffix.
             let own_relay = self.source.sharding.set_name.as_ref();
             let other_relay =
                 self.proof.relays_lacking_receipts.iter().find(|relay| Some(*relay) != own_relay);

@@ -38,29 +38,33 @@ pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
 /// The placeholders that the statements share, with their SQL. They are expanded in order, so each
 /// may use later ones.
 const FRAGMENTS: [(&str, &str); 7] = [
-    // This query compares the schedule table with its outbox. Its first two columns are a problem that prevents any move, and its fix.
+    // This query compares the schedule table with its outbox. Its first two columns are a problem
+    // that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
     // These bookkeeping columns belong to the schedule table itself.
     ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
-    // This condition on `pg_attribute` selects the outbox columns that get a fresh value at the move, instead of a copied one:
-    // identity and generated columns, the status column (`$mark$`), the creation time (one of `$times$`), and columns that default
-    // to a sequence or the transaction ID. With old values there, polling and the audit would take the row for an old one, and skip it.
-// The `CASE` keeps generated columns away from `pg_get_expr`, which cannot print column references without a table (OID 0).
+    // This condition on `pg_attribute` selects the outbox columns that get a fresh value at the
+    // move, instead of a copied one: identity and generated columns, the status column (`$mark$`),
+    // the creation time (one of `$times$`), and columns that default to a sequence or the
+    // transaction ID. With old values there, polling and the audit would take the row for an old
+    // one, and skip it. The `CASE` keeps generated columns away from `pg_get_expr`, which cannot
+    // print column references without a table (OID 0).
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
                        AND CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END ~ '^(nextval|pg_current_xact_id)[(]'))"),
-    // These are the sequences in the outbox's column defaults that the relay's role may not use. The enclosing statement must
-    // define `outbox` as that table's OID.
+    // These are the sequences in the outbox's column defaults that the relay's role may not use.
+    // The enclosing statement must define `outbox` as that table's OID.
     ("$denied_sequences$", "SELECT seqrelid::regclass FROM pg_attrdef
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
-    // This is the name of a logical replication subscription that writes the schedule table, or NULL.
-// Element 2 of `parse_ident` is the table's name without its schema.
+    // This is the name of a logical replication subscription that writes the schedule table, or
+    // NULL. Element 2 of `parse_ident` is the table's name without its schema.
     ("$subscription$", "(SELECT min(subname::text) FROM pg_subscription_rel JOIN pg_subscription AS subscription ON subscription.oid = srsubid
         WHERE srrelid = (SELECT class.oid FROM pg_class AS class
                          WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
-    // This condition holds as long as the outbox has the columns that `ScheduleTable::describe_outbox` has found.
+    // This condition holds as long as the outbox has the columns that
+    // `ScheduleTable::describe_outbox` has found.
     ("$has_described_columns$", "($described_columns$ = ARRAY(SELECT concat(attnum, ' ', attname) FROM pg_attribute
         WHERE attrelid = to_regclass($outbox_name$) AND attnum > 0 AND NOT attisdropped ORDER BY attnum))"),
     // A row that is inserted with a past time counts as due only from its insertion.
@@ -187,6 +191,7 @@ impl ScheduleTable {
             Some(ColumnConfig::Name(name)) => vec![name],
             // The role is configured as a constant or as NULL.
             Some(_) => Vec::new(),
+            // `default_columns` would list the name `id` twice.
             None if role == Role::Id => vec![role.name()],
             None => role.default_columns().into(),
         }

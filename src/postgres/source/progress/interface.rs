@@ -23,7 +23,7 @@ use crate::primitives::lsn::Lsn;
 #[derive(Clone, Debug)]
 pub struct TrackerConfig {
     pub source: PostgresConfig,
-    /// The relay's database role, for the fixes that it logs.
+    /// The relay's database role, which the logged fixes name.
     pub role: String,
     /// The time between checks while nothing requires one.
     pub interval: Duration,
@@ -77,8 +77,8 @@ pub struct Effects {
     pub wake_at: Option<Instant>,
     /// The state was written, so more rows may count as processed.
     pub has_written_state: bool,
-    /// The last position to confirm before a clean stop. It is zero if the reader is blocked and
-    /// cannot reach the WAL's end.
+    /// The last position to confirm before a clean stop. Zero means that there is none, because the
+    /// permit keeps the reader from reaching the WAL's end.
     pub final_position: Option<Lsn>,
 }
 

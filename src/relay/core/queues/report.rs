@@ -206,8 +206,8 @@ impl Queues {
         halting.sort_unstable_by_key(|event| event.number);
 
         // A halting event is missing from the held events while it is being retried, but the relay
-        // must stay halted meanwhile. If that leaves the list empty, list the example event
-        // from the cause of each such retry's group instead.
+        // must stay halted meanwhile. If that leaves the list empty, list instead the event that
+        // the cause of each such retry's group names.
         if halting.is_empty() {
             let retried = self
                 .probes()
@@ -520,7 +520,7 @@ mod tests {
         // There are no groups, so the callbacks for a sink's name and reachability are never
         // called.
         let status = queues.report(|_| String::new(), |_| true, now);
-        // The dead letters take 9 of the store's 10 places for events.
+        // The dead letters count for 9 of the 10 events that the store may hold.
         let used_fraction = status.fill_ratio();
         assert_eq!((status.events, status.settled, used_fraction), (0, 9, Some(0.9)));
     }

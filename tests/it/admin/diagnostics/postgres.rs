@@ -38,6 +38,7 @@ async fn restrictions_on_the_relay_role_are_reported(server: Server) {
     let fix = healthy
         .provoke_warning(&limit_connections, &["database `", "is limited to 2 connections"])
         .await;
+    // The fix is one statement, which lifts the database's limit.
     healthy.database.sql().run(&code_spans(&fix)[0]).await;
 
     // `VALID UNTIL` takes only a literal, so compute the time first. The extra hour leaves three
@@ -141,7 +142,7 @@ async fn an_invalid_index_is_reported(server: Server) {
     // invalid.
     healthy.database.insert("order", "1", 2).await;
     let create = "CREATE UNIQUE INDEX CONCURRENTLY half ON outbox (aggregate_id)";
-    assert!(sql.try_run(create).await.is_err(), "two events have one aggregate id");
+    assert!(sql.try_run(create).await.is_err(), "the index was built despite the duplicate");
     // Deleting the duplicate lets the fix rebuild the index.
     sql.run("DELETE FROM outbox WHERE payload @> '{\"n\": 2}'").await;
     healthy

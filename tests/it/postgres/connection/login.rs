@@ -151,6 +151,7 @@ async fn application_name_and_options_of_the_connection_string_apply(server: Ser
     assert_eq!(texts, ["shop events", "7MB", "ISO, MDY"]);
     let rows = tokio::task::spawn_blocking(move || replication.query("ask", query).unwrap()).await;
     let texts: Vec<_> = rows.unwrap().concat().into_iter().flatten().collect();
+    // `connect_both` gives the replication connection the name `pgoutbox tests`.
     assert_eq!(texts[..2], ["pgoutbox tests", "7MB"]);
     assert!(texts[2].starts_with("ISO"), "{texts:?}");
 }
@@ -185,7 +186,7 @@ async fn connecting_to_a_hanging_or_foreign_server_fails_promptly() {
                 "postgres://relay:hush-hush@127.0.0.1:{port}/shop?connect_timeout=1&sslmode={mode}"
             );
             let refused = timeout(Duration::from_secs(30), connection_failures(&url)).await;
-            for failure in refused.expect("an end in time") {
+            for failure in refused.expect("the attempts did not end in time") {
                 let text = failure.to_string();
                 assert!(text.contains("127.0.0.1"), "{answer:?} {mode}: {text}");
                 assert_no_secrets(&format!("{text} {failure:?}"), &["hush-hush"]);

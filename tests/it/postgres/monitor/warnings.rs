@@ -1,5 +1,7 @@
 //! Tests the monitor's warnings about a slot that is about to be invalidated, and about a relay
 //! that has become a synchronous standby, so that the application's commits wait for it.
+//!
+//! A [`StalledSlot`] has a relay that never reads its slot, so the slot retains all new WAL.
 
 use super::{MIB, SAMPLE_INTERVAL, StalledSlot, has_entry_containing, wait_report};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings};

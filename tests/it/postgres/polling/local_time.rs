@@ -36,6 +36,7 @@ async fn a_creation_time_in_the_future_stops_neither_new_nor_parked_events(serve
 
     let mut reader = Reader::new(topics);
     reader.read_until("both events", |all| deduplicated_texts(all).len() == 2);
+    // No record may have the row's future creation time as its timestamp.
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     for record in reader.records() {
         assert!(u128::try_from(record.timestamp.unwrap()).unwrap() <= now_ms);

@@ -2,8 +2,9 @@
 //! has acknowledged its last row. The RabbitMQ version of these tests shares the helpers that write
 //! the rows.
 //!
-//! The transaction has 60,000 rows, which is twice the size of the window. In a soak run
-//! (`PGOUTBOX_SOAK`), it has a million rows and `wal_sender_timeout` is longer.
+//! The transaction has 60,000 rows of about 500 bytes, which is about twice the window's limit in
+//! bytes. In a soak run (`PGOUTBOX_SOAK`), it has a million rows and `wal_sender_timeout` is
+//! longer.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -214,7 +215,7 @@ impl Fixture {
 
 fn assert_memory_bounded(relay: &Relay) {
     let peak = relay.peak_memory();
-    assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+    assert!(peak < MAX_MEMORY_BYTES, "the relay has used {} MiB of memory", peak / 1024 / 1024);
 }
 
 /// Checks the order of the records and counts the distinct ones, because there are too many to keep

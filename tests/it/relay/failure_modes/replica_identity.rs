@@ -31,6 +31,7 @@ async fn the_publication_of_init_needs_no_replica_identity(server: Server) {
     database.sql().run(CREATE_OUTBOX_WITHOUT_KEY).await;
     let topics = Topics::new(&kafka_brokers(), /* name hint */ "a11");
     topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    // The relay reports its position to the slot more often if this timeout is short.
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());

@@ -62,7 +62,7 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
 
     // By default, a workload slows down after a while. Keep its rate constant, because the
     // assertion below compares the number of rejections, which grows with time as the relay
-    // retries, with the number of written events.
+    // retries, with the number of waiting events.
     let load = Workload { slows_down: false, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(100);
@@ -78,7 +78,7 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     // Most events are parked without being sent to the broker first.
     let rejections = relay.counter("pgoutbox_events_failed_total", /* labels */ &[]).await;
     let waiting = obstacle["events"].as_f64().unwrap();
-    assert!(rejections < waiting / 2.0, "{rejections} refusals for {waiting} events");
+    assert!(rejections < waiting / 2.0, "{rejections} rejections for {waiting} events");
 
     change_write_acl(&["--add"], FAILING);
     wait_until_nothing_is_parked(&mut relay).await;

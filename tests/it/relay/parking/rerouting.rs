@@ -125,7 +125,7 @@ async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
 
 async fn a_key_with_unrouted_and_oversized_events_stays_in_order(server: Server) {
     let mut outbox = Outbox::new(server).await;
-    // Event 1 matches no route, and event 2 is oversized.
+    // Event 1 matches no route, and event 2 is oversized. `e0` is the type of the marker event.
     outbox.set("routes.0.match", json!({"event_type": ["e0", "e2", "e3"]}));
     for (n, size) in [(1, NO_PADDING), (2, OVERSIZED_BYTES), (3, NO_PADDING)] {
         outbox.write("a", n, size).await;

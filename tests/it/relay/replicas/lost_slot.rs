@@ -26,6 +26,7 @@ async fn an_invalidated_slot_raises_an_alert_until_it_is_recovered(server: Serve
         .with("monitor.interval", "300ms");
     fixture.write(/* events */ 10, /* keys */ 2, /* unrelated bytes */ 0).await;
     fixture.invalidate_slot().await;
+    // Without `PGOUTBOX_STAY_HALTED`, the relay exits.
     Refusal::from_run(&settings, &[]).await.assert_error(/* exit code */ 1, &["is lost"]);
 
     let mut relay = Relay::start(&with_stay_halted(&settings, "true"));
@@ -54,7 +55,7 @@ async fn a_dropped_slot_is_not_recreated_by_a_relay_that_stays_halted(server: Se
     let mut relay = Relay::start_with(&settings, &["--init"], /* environment */ &[]);
     let status = relay.wait_status("the halt", |it| it["state"] == "halted").await;
     assert_contains(status["reason"].as_str().unwrap(), "no longer exists");
-    assert_eq!(fixture.database.confirmed().await, None);
+    assert_eq!(fixture.database.confirmed().await, None, "the relay has created a slot");
 
     // Both instances of a deployment halt, and both continue after one `recover`.
     let mut second = Instance::start(&settings).await;

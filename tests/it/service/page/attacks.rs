@@ -74,7 +74,7 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
         ),
         // This is a CORS preflight request, with which a browser asks whether it may send a
         // cross-origin request.
-        ("whether it may", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
+        ("a CORS preflight", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
         ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[LOCAL_HOST], "", 404),
         ("the page itself", "GET /page.json", &[LOCAL_HOST], "", 200),
     ] {
@@ -126,11 +126,13 @@ async fn a_page_of_another_site_triggers_no_action() {
         );
         assert_eq!(browser.evaluate(&post_in_both_modes).await, "rejected", "{path}");
 
+        // Send a cross-site request directly, to see the status that the browser hides.
         let headers = [LOCAL_HOST, JSON_CONTENT_TYPE, "Sec-Fetch-Site: cross-site"];
         let response = send(&settings, &format!("POST /{path}"), &headers, body).await;
         assert!(response.starts_with("HTTP/1.1 403"), "{path}: {response}");
     }
 
+    // No request has skipped the event, stored a pause or started a resend.
     assert_eq!(database.parked_numbers("parked").await, [1]);
     let count_pauses = "SELECT count(*) FROM pgoutbox.relay r WHERE r::text LIKE '%another site%'";
     assert_eq!(database.sql().value(count_pauses).await.unwrap(), "0");
@@ -182,6 +184,7 @@ async fn a_configured_token_is_required_to_view_the_page() {
     browser.wait_for("#question", &["Token required"]).await;
     browser.type_text("open-barley").await;
     // Returning to the tab causes another refused request, which must not erase the typed text.
+    // The script wraps `Response.json`, to read the field only after the page has that response.
     let text_after_returning = "new Promise((resolve) => {
         const readBody = Response.prototype.json;
         const report = () => resolve(document.querySelector('#question input').value);
@@ -196,6 +199,7 @@ async fn a_configured_token_is_required_to_view_the_page() {
     browser.click("#question [type=submit]").await;
     browser.wait_for("#parked li", &["1 event has been parked"]).await;
 
+    // The entered token also authorizes a skip. The HTML in its reason must be shown as text.
     browser.click("#parked [data-key^=skip]").await;
     browser.wait_for("#question", &["Skip this event?"]).await;
     browser.type_text("<b>not needed</b>").await;

@@ -286,6 +286,7 @@ impl KeyReplay {
         }
     }
 
+    /// Records that `destination` has acknowledged a live event of this key.
     pub(super) fn on_live_ack(&mut self, destination: &str) {
         self.completeness.on_live_ack(destination);
     }
@@ -438,8 +439,9 @@ impl KeyReplay {
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
             // If the entry names a destination, `covers` below checks that this destination has
-            // acknowledged enough. Otherwise the replay must also have started early
-            // enough: it includes the first missing event, or continues an earlier batch.
+            // acknowledged rows up to the last missing one. Otherwise the replay must also have
+            // started early enough: it includes the first missing event, or continues an earlier
+            // batch.
             missing.destination.is_some()
                 || self.scope.has_earlier_rows
                 || self.has_event(&missing.event)
