@@ -218,8 +218,8 @@ pub mod types {
     pub const UUID: u32 = 2950;
     pub const JSONB: u32 = 3802;
 
-    /// Returns the OID of the type that has this name in `pg_catalog`, or `None` if the relay does
-    /// not know it.
+    /// Returns the OID of the type that has this name in `pg_catalog`, or `None` for a type that is
+    /// not listed above, and for `oid`.
     pub fn by_name(name: &str) -> Option<u32> {
         match name {
             "bool" => Some(BOOL),

@@ -125,7 +125,8 @@ impl Teardown {
         self.registry.remove_group(&self.group).await
     }
 
-    /// Counts the late rows of one shard that a pending sweep would send.
+    /// Counts the late rows of one shard that a pending sweep would send. `relay` is the partition
+    /// that holds the shard's stored state.
     async fn count_late_rows(
         &self,
         outbox: &Arc<Outbox>,
@@ -137,6 +138,8 @@ impl Teardown {
         let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
+            // `start` says where the group began to read the topic, which gives each partition's
+            // floor.
             let partitions = start.partition_floors(
                 (0..self.config.partitions).filter(|it| shard.owns_partition(*it)),
             );

@@ -84,9 +84,9 @@ mod tests {
 
     #[test]
     fn only_distinct_large_expressions_count_toward_the_limit() {
-        // `\w{8}` counts as `2 * SMALL_REGEX_BYTES`, which is exactly the room that is left. Its
-        // repetition comes from the cache, and `Order\w+` is too small to count, so only a
-        // second large expression exceeds the limit.
+        // `\w{8}` counts as `2 * SMALL_REGEX_BYTES`, which is exactly the room that is left. The
+        // second `\w{8}` comes from the cache, and `Order\w+` is too small to count, so only
+        // another large expression exceeds the limit.
         let regexes = RegexCache {
             total_bytes: Cell::new(MAX_TOTAL_BYTES - 2 * SMALL_REGEX_BYTES),
             ..RegexCache::default()

@@ -12,8 +12,10 @@ pub fn debezium(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
     let Ok(yaml) = import(&request).map(|it| it.yaml) else { return };
+    // `scalars` parses the output, which proves that it is valid YAML.
     scalars(&yaml).unwrap_or_else(|error| panic!("{error}:\n{yaml}"));
 
+    // The import has already read the connector successfully, so this cannot fail.
     let connector = request.connector().expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);
     // A variable reference is not a secret, and text that also occurs elsewhere in the input may be

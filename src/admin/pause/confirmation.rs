@@ -38,8 +38,8 @@ pub enum Confirmation {
     Pending(String),
 }
 
-/// Waits for the acknowledgements of `change`, and returns [`Confirmation::Pending`] after `limit`.
-/// Fails if a sink leaves the `expected` state meanwhile.
+/// Waits for the acknowledgements of `change`, and returns [`Confirmation::Pending`] if one is
+/// still missing after `limit`. Fails if a sink leaves the `expected` state meanwhile.
 pub async fn until_confirmed(
     config: &Config,
     change: &PauseChange,
@@ -71,7 +71,7 @@ pub async fn until_confirmed(
     }
 }
 
-/// Checks once whether the shards in `set` have acknowledged `change`.
+/// Checks once whether the shards of the set named `set` have acknowledged `change`.
 async fn check(
     session: &mut RenewedSession,
     config: &Config,

@@ -46,7 +46,7 @@ struct WithSchema<'a> {
 }
 
 impl WireFormat {
-    /// Detects the format of a key, value or header, which is `None` if it is null.
+    /// Detects the format of a key, value or header. `bytes` is `None` for a null one.
     pub(super) fn detect(bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes else { return Self::Null };
         if let Some(WithSchema { payload, .. }) = parse_schema_wrapper(bytes) {

@@ -228,8 +228,8 @@ impl Comparison<'_> {
 
     /// Judges an event by what the topic has at the offset in its receipt.
     ///
-    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it. Only the
-    /// state `Lost` does that.
+    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it, which
+    /// only [`RecordState::Lost`] does.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
         // If the receipt may come from another Kafka cluster than the one that was read, an absent

@@ -118,6 +118,7 @@ impl Skipper {
             });
         let first_with_rows = minutes_with_rows.min();
         self.stride = if first_with_rows.is_some() { 0 } else { self.stride.saturating_mul(2) };
+        // The probes have succeeded, so reset the splitter's count of timeouts.
         self.splitter = ReadSplitter::default();
         Ok(first_with_rows.unwrap_or(end))
     }

@@ -51,6 +51,7 @@ async fn expect_no_new_event(
     // them do not count on the same free slot.
     let mut tails = Vec::new();
     for shard in config.all_shards() {
+        // Read only new events, and not those that the relay has yet to confirm.
         let unconfirmed = false;
         tails.push(Box::pin(tail::start(&shard, unconfirmed)).await?);
     }

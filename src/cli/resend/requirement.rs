@@ -43,6 +43,7 @@ impl DeliveryRequirement {
 
         let mut causes = omissions(forecast);
         let mut fixes = Vec::new();
+        // Only the events for a webhook can be uncertain.
         if forecast.uncertain > 0 {
             causes.push(possible_omission(forecast));
             fixes.push(format!("fix the webhook's failure, which `{PARKED_LIST}` shows"));

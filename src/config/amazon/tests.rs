@@ -30,6 +30,7 @@ fn invalid_sink_settings_are_refused() {
     assert_refused("sqs: {region: eu-west-1}", "queue: a", "belongs in `aws_iam`");
     assert_refused("sns: {account: 12}", "topic: a", "12 digits");
     assert_refused("sqs: {endpoint: 'http://127.0.0.1/1/a'}", "queue: a", "or a path");
+    // An unquoted account ID keeps its leading zero, and so has 12 digits.
     parse_route("sns: {account: 012345678901}", "topic: a").unwrap();
 }
 
@@ -63,8 +64,9 @@ fn binary_values_need_base64() {
     }
 }
 
-/// An event may have nine headers. The header `id:Number` sends `id` as a numeric attribute, and
-/// replaces the default header `id`, so this route is just within the limit.
+/// An event may have nine headers. This route has exactly nine: the eight that it lists, and the
+/// default header `eventType`. The other default header, `id`, is replaced by `id:Number`, which
+/// sends `id` as a numeric attribute.
 #[test]
 fn a_number_does_not_count_beside_the_header_that_it_replaces() {
     let headers = "a: x, b: x, c: x, d: x, e: x, f: x, g: x, 'id:Number': '${id}'";
@@ -84,6 +86,7 @@ fn a_tenth_header_fits_only_in_a_structured_cloudevent() {
 
 #[test]
 fn the_fifo_suffix_counts_towards_the_length_of_a_name() {
+    // With the five characters of `.fifo`, these stems reach the limits of 80 and 256.
     for (service, longest_stem) in [(AmazonService::Sqs, 75), (AmazonService::Sns, 251)] {
         let accepts_stem =
             |length| (service.name_rules().is_valid)(&("a".repeat(length) + ".fifo"));

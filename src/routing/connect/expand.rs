@@ -196,8 +196,8 @@ impl InferredType {
 mod tests {
     use super::*;
 
-    /// Returns the expanded JSON, or `None` if `text` cannot be expanded. In that case, nothing may
-    /// have been written.
+    /// Returns the expanded JSON, or `None` if `text` cannot be expanded. Asserts that the output
+    /// is empty in exactly that case.
     fn expanded(text: &str, expansion: Expansion) -> Option<String> {
         let mut json = String::new();
         let inferred = write(text, expansion, &mut json);

@@ -49,14 +49,15 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
         let written = walk.write_to(table, Kind::Versioned(next), events_per_kind);
         // The relays usually notice the rule in this time. No check depends on that.
         pause_ms(1500);
-        // The rule must end even if the write has failed.
+        // Register the version without the rule, even if the write has failed.
         walk.schema_versions = register_version(&walk.schema_registry, next);
         written?;
     } else if walk.schema_versions < MAX_VERSIONS {
         walk.schema_versions = register_version(&walk.schema_registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
-    // `schema_versions` counts the registered versions, which are numbered from 1.
+    // `schema_versions` counts the registered versions, which are numbered from 1. Version 1
+    // stands in for the encrypted one, with which a relay cannot encode events.
     let earlier = match walk.rng.random_range(1..walk.schema_versions) {
         ENCRYPTED_VERSION => 1,
         version => version,

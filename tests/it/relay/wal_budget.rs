@@ -104,7 +104,7 @@ async fn a_long_outage_on_neon_parks_events_within_the_budget() {
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1GiB"})).await;
     // Neon drops a slot that lags by too many snapshot files of logical decoding, so there the
     // relay also parks once an outage has lasted too long. Imitate Neon's setting. A limit of one
-    // file allows just under 2 s, which the status rounds down.
+    // file allows an outage of just under 2 s, which the status rounds down.
     let name = fixture.database.name();
     let set_limit =
         format!("ALTER DATABASE {name} SET neon.logical_replication_max_snap_files = 1");
@@ -154,6 +154,7 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
     )
     .await;
     fixture.sink.stop().await;
+    // Exceed the budget. The route is halting, so the relay may not park these events.
     fixture.write(10, 5, 4 * MIB).await;
     fixture.write(10, 5, 4 * MIB).await;
     wait_budget_state(&mut relay, "halted").await;
@@ -209,6 +210,7 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
     // With 18 of at most 20 events parked, `ParkingFull` fires as well, and is not inhibited.
     fixture.write(8, 3, 0).await;
     wait_for_alerts(&["BrokerUnreachable", "ParkingFull"], &["NothingDelivered", "Parked"]).await;
+    // Every alert names the outage as its cause, and has the fix for it.
     let status = relay.status().await.unwrap();
     for alert in status["alerts"].as_array().unwrap() {
         assert!(

@@ -7,8 +7,8 @@
 //! `server.slot_positions` lists every position that the slot has had, and is empty if there is no
 //! usable slot. The *epoch* is a counter in the stored state that each takeover raises.
 //! `server.execute(Change::State(state, epoch))` commits a write of that state, and
-//! `prepare_receipts` records in a state from when rows need receipts. The *checks* compare the
-//! relay's behavior with its guarantees.
+//! `prepare_receipts` records in a state from when rows need receipts. "The checks" in this file
+//! are those of the module `checks`, which compare the relay's behavior with its guarantees.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -267,10 +267,12 @@ impl<'h> World<'h> {
             Action::CreateTenant => {
                 _ = server.alter(TableId::Tenant, NO_EXCLUSIVE_LOCK, |it, _| it.exists = true);
             }
+            // The model never renames `Legacy`.
             Action::Rename(TableId::Legacy) => {}
             Action::Rename(table) => {
                 _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.is_renamed = !it.is_renamed);
             }
+            // The relay cannot find a renamed column, so for the relay the table lacks it.
             Action::RenameColumn(table) => {
                 _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = !it.lacks_column);
             }
@@ -401,7 +403,8 @@ impl<'h> World<'h> {
         self.server.execute(Change::State(state, self.server.data.epoch + 1))
     }
 
-    /// Requests a backfill of every pinned table.
+    /// Requests a backfill of every pinned table, as `pgoutbox recover` does. Does nothing without
+    /// a usable slot.
     pub fn recover(&mut self) {
         let mut state = self.stored_state();
         if !self.server.slot_positions.is_empty()

@@ -43,6 +43,7 @@ impl Round {
         // it read there, or `None` if it finished that table.
         let unfinished_table = after.is_some().then_some(oid);
         let tables = unfinished_table.into_iter().chain(later).collect();
+        // The earlier session may have sent events in this round.
         Some(Self { to, tables, has_events: true, ..Self::default() })
     }
 

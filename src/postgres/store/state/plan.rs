@@ -155,6 +155,7 @@ impl State {
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
         let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| !pin.is_rename_only);
+        // The rows in the slot carry the former `name`, which the configuration may still list.
         let is_streamed = self.checkpoint.source == Source::Slot && is_listed(source, name);
         // As for a configured table, only a backfill that preserves the order is worth the wait.
         let must_hold = is_streamed && has_gap && table.order_column.is_some();

@@ -15,8 +15,8 @@
 //! If a table's entry has a `mark`, the table is polled by that status column, which then decides
 //! which rows are processed.
 //!
-//! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent`
-//! those that were written or updated since, and `Ordered` the rows with an order value.
+//! A backfill has three *phases*. `Stable` and `Recent` read the rows without an order value, and
+//! `Ordered` reads the others; see [`BackfillPhase`].
 
 use super::{
     BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
@@ -62,7 +62,8 @@ impl State {
     }
 
     /// Like [`State::row_filter_sql`], but true for every row if a column in the filter has lost
-    /// its name since `table` was described. No index can serve this condition.
+    /// its name, as by a rename, since `table` was read from the catalog. No index can serve this
+    /// condition.
     fn possible_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) OR {}", table.has_lost_names_sql(&filter)))
@@ -252,6 +253,7 @@ impl State {
             return failure;
         }
 
+        // The condition `true` uses no column, and so cannot be the cause.
         let selections = entry
             .pin
             .iter()
@@ -267,6 +269,8 @@ impl State {
             format!("restore the columns of the stored row filter `{filter}`, or remove it with `{INIT} --prune`")
         });
 
+        // If the error is about a column that a migration has replaced, the operator must confirm
+        // the new column in `former_columns`.
         let message = failure.to_string();
         let filter = entry.filter_selection();
         let unconfirmed = selections.chain(&filter).find_map(|it| it.unconfirmed_name(&message));

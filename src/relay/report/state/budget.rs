@@ -20,8 +20,8 @@ pub struct BudgetStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_outage_seconds: Option<u64>,
     pub state: BudgetState,
-    /// An estimate of how many more bytes of WAL the database can write before parking its events
-    /// fills the parking table. It assumes that events keep their current fraction of the WAL:
+    /// An estimate of how many more bytes of WAL the database can write before the parking table
+    /// is full. It assumes that all events are parked, and keep their current fraction of the WAL:
     /// at 10%, room for 1 GB of events lasts for 10 GB of WAL. It is `None` unless parking can
     /// let the slot advance.
     #[serde(skip)]

@@ -25,6 +25,7 @@ async fn the_publication_lets_the_application_update_and_delete(server: Server) 
     let settings = stdout_settings(&database);
     init(&database, &settings, &[]).await;
 
+    // These updates and deletes would fail if the publication published them.
     database.sql().run("UPDATE outbox SET type = 'x'; DELETE FROM outbox").await;
     database.sql().run("ALTER TABLE outbox REPLICA IDENTITY NOTHING").await;
     database
@@ -116,6 +117,7 @@ async fn sharing_a_publication_requires_an_explicit_option(server: Server) {
     init(&database, &second, &[]).await;
     init(&database, &first, &[]).await;
     assert_eq!(check(&first).await.findings("error"), [""; 0]);
+    // Clean up the second relay's slot.
     sql.value(&format!("SELECT pg_drop_replication_slot('{}_2')", database.name())).await;
 }
 
@@ -175,9 +177,9 @@ async fn omitted_columns_and_inserts_are_reported_with_a_working_fix(server: Ser
     // The fix for the column list has kept the row filter, which may be intentional.
     let filter = "SELECT rowfilter FROM pg_publication_tables";
     let filter = database.sql().value(filter).await;
-    assert_eq!(filter.as_deref(), Some("(aggregate_type = 'order'::text)"), "somebody wants it");
+    assert_eq!(filter.as_deref(), Some("(aggregate_type = 'order'::text)"), "the filter changed");
 
-    // PostgreSQL can publish a generated column only from version 18, so only there is the fix run.
+    // Remove the row filter, which would keep `aggregate_type` from being dropped.
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox")).await;
     let generated = "ALTER TABLE outbox DROP COLUMN aggregate_type;
                      ALTER TABLE outbox ADD COLUMN aggregate_type text
@@ -186,6 +188,7 @@ async fn omitted_columns_and_inserts_are_reported_with_a_working_fix(server: Ser
     let fix = check(&settings)
         .await
         .expect_finding_and_get_fix("error", &["`public.outbox`", "generated", "`aggregate_type`"]);
+    // PostgreSQL can publish a generated column only from version 18, so only there is the fix run.
     if server.major() >= 18 {
         database.sql().run(code_spans(&fix)[0]).await;
         assert_eq!(check(&settings).await.findings("error"), [""; 0]);

@@ -127,6 +127,7 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) ->
     fixture
         .run_sql(&[UNPUBLISH_OUTBOX, &insert_event_sql("outbox", 2), PUBLISH_OUTBOX].join(";"))
         .await;
+    // The three parked events include event 2, which the relay backfills from the gap.
     fixture.park(3).await;
     relay.kill();
     fixture.insert_event(4).await;
@@ -218,6 +219,7 @@ async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     let mut relay = fixture.start_unrouted().await;
 
     // Removing the other table from the publication halts the relay, which stops its confirmations.
+    // It still reads and parks the events of `outbox`.
     fixture.run_sql("ALTER PUBLICATION $name DROP TABLE other").await;
     relay.wait_state("halted").await;
     fixture.insert_event(1).await;

@@ -1,5 +1,5 @@
 //! Tests that shard configurations which would lose or reorder events are refused before anything
-//! is created.
+//! is created, and that a polling shard halts if its shard column is replaced.
 //!
 //! The outbox has the identity column `seq`, which is not part of the ordering key.
 
@@ -146,6 +146,6 @@ async fn assert_refused(
 ) {
     let before = fixture.slots_publications_and_states().await;
     let error = fixture.admin_command(settings, command, arguments).unwrap_err();
-    assert!(words.iter().all(|word| error.contains(word)), "{words:?} in {error}");
+    assert!(words.iter().all(|word| error.contains(word)), "one of {words:?} is missing: {error}");
     assert_eq!(fixture.slots_publications_and_states().await, before);
 }

@@ -68,7 +68,7 @@ async fn the_brokers_producer_expiry_decides_which_events_are_old() {
     let earlier_requests = fixture.proxy.produced().requests;
     driver.push(fixture.events(3..4));
     driver.run_for(Duration::from_millis(500)).await;
-    assert_eq!(fixture.proxy.produced().requests, earlier_requests, "event 2 is old");
+    assert_eq!(fixture.proxy.produced().requests, earlier_requests, "event 3 was sent too early");
 
     fixture.proxy.release_responses();
     driver.run_until_settled().await;
@@ -127,7 +127,7 @@ async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later
     driver.run_until_settled().await;
 
     let numbers = fixture.numbers_in_topic();
-    assert!(numbers.starts_with(&[0, 2]), "the broker must accept the gap: {numbers:?}");
+    assert!(numbers.starts_with(&[0, 2]), "event 2 did not overtake event 1: {numbers:?}");
     assert!(numbers.ends_with(&Vec::from_iter(1..20)), "{numbers:?}");
     driver.stop().await;
 }
@@ -154,7 +154,8 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
             _ => 10 + number * 37 % 200,
         };
         driver.push([fixture.event(number, size as usize)]);
-        // Most events arrive while a batch of their partition is in flight.
+        // Let the sink send at intervals, so that most events arrive while a batch of their
+        // partition is in flight.
         if number.is_multiple_of(250) {
             driver.run_for(Duration::from_millis(5)).await;
         }
@@ -304,8 +305,8 @@ impl Fixture {
 
     /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that
     /// the proxy holds back. Only one event is sent, so that later batches could overtake it
-    /// even without merged requests: librdkafka then sends no further batch to a partition that
-    /// has five or more unacknowledged records.
+    /// even if requests are not merged. Without merging, librdkafka sends no further batch to a
+    /// partition that has five or more unacknowledged records.
     async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);

@@ -76,8 +76,8 @@ async fn start_driver(
     .await
 }
 
-/// Builds an event for `exchange`. Events with the same number as `ordering_key` stay in order, and
-/// `None` means that the event has no key.
+/// Builds an event for `exchange`. Events that have equal values of `ordering_key` stay in order,
+/// and `None` means that the event has no key.
 pub(crate) fn event(
     exchange: &str,
     routing_key: &str,

@@ -66,7 +66,7 @@ async fn crashes_lose_and_reorder_nothing_over_rabbitmq(version: RabbitVersion) 
     assert!(duplicates <= bound, "{duplicates} messages were sent again, more than {bound}");
     assert!(
         count_before_restart > bound,
-        "{count_before_restart} messages before the last kill are too few to tell"
+        "{count_before_restart} messages before the last kill are too few to test the bound"
     );
 }
 

@@ -50,7 +50,7 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
         let confirmed = database.confirmed().await.unwrap();
         assert!(
             confirmed < transaction_end,
-            "{confirmed} was confirmed in the middle, the end is {transaction_end}"
+            "{confirmed} was confirmed, but the transaction up to {transaction_end} is unfinished"
         );
         assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
     }

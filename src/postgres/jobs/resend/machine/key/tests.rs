@@ -79,9 +79,10 @@ fn a_key_finishes_only_when_no_live_event_remains() {
     replay.on_noted([3, 4].map(|place| NotedEvent { id: row(place).id, xid: None }).to_vec());
     assert_eq!(replay.rows().len(), 4);
 
-    // All four rows are acknowledged, but more live events may have arrived. A restart would skip a
-    // key that has no row after its checkpoint, and so miss those events. The checkpoint therefore
-    // stays at 2, before the last of the three original rows.
+    // All four rows are acknowledged, but more live events may have arrived. `checkpoint` returns
+    // the place after which a restart resumes. A restart would skip a key that has no row after
+    // that place, and so miss those events. The checkpoint therefore stays at place 2, before the
+    // last of the three original rows.
     replay.on_read(RowState::InFlight);
     for index in 0..4 {
         report(&mut replay, index, ACKNOWLEDGED);

@@ -1,5 +1,6 @@
 //! Tests the fingerprint and the omission that are derived from the catalog rows (the *facts*) of
-//! each kind of publication.
+//! each kind of publication. A fingerprint identifies the catalog rows that publish a table; see
+//! `Family::fingerprint`.
 //!
 //! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and
 //! `xmin`, and the OID of the table's entry. The entries of schemas and inheritance children follow
@@ -82,8 +83,8 @@ fn a_table_is_covered_by_name_by_schema_or_with_all_tables() {
     assert_coverage(&[&unlisted, &all_tables, &unlogged], None, Some("an unlogged table"));
     assert_coverage(&[&unlisted, &view], None, Some("a view"));
     assert_eq!(facts(&[&no_inserts]).family.fingerprint(), None);
-    // These transactions wrote the table's entry and the schema's entry, moved the table, and wrote
-    // the publication.
+    // Transaction 101 wrote the table's entry, 41 wrote the schema's entry, 42 moved the table, and
+    // 21 wrote the publication.
     assert_eq!(facts(&[&by_schema]).family.catalog_writer_xids(), [101, 41, 42, 21]);
 }
 
