@@ -203,8 +203,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the shared table of a backlog, or else creates an empty one. Its publication and
-    /// slot have the same name.
+    /// Returns the name of the scenario's table: the shared one for a backlog, and otherwise a new,
+    /// empty one. Its publication and slot have the same name.
     async fn prepare_table(self, bench: &Bench) -> String {
         if self.is_backlog() {
             return format!("keys_{}", self.keys);
@@ -268,6 +268,7 @@ impl Scenario {
 
         let write = async {
             let keys = self.keys;
+            // This inserts one event. The series only supplies the `n` that `PAYLOAD_SQL` needs.
             let insert = format!(
                 "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
                  SELECT gen_random_uuid(), '{ROUTING_KEY}', floor(random() * {keys})::text, 'Happened', {PAYLOAD_SQL}

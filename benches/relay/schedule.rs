@@ -63,7 +63,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     );
     report.record("schedule/idle/wal", costs.wal_bytes, "B", Some(reference.wal_bytes));
 
-    // Warm up, and then measure live events alone for the same time.
+    // Warm up, and then measure live events alone for as long as the warm-up has lasted.
     let mut consumer = steady::start_consumer(bench, &topics.name("bench"));
     let mut relay = Relay::streaming(&settings).await;
     let write_live = |seconds| {
@@ -108,8 +108,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
     relay.terminate().await;
 
-    // Hold a snapshot, as `pg_dump` would, and cancel many overdue rows, which then cannot be
-    // vacuumed.
+    // Hold a snapshot, as `pg_dump` would. Then insert and delete many overdue rows, which cannot
+    // be vacuumed while that snapshot exists.
     let snapshot_holder = bench.database.connect().await;
     snapshot_holder.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     schedule(bench, bench.rows, "interval '-1 hour'", PAYLOAD_SQL).await;

@@ -1,4 +1,5 @@
-//! Fuzzes the decoding of pgoutput messages and the routing of the resulting events, neither of which may panic.
+//! Fuzzes the decoding of pgoutput messages and the routing of the resulting events, neither of
+//! which may panic.
 
 #![no_main]
 

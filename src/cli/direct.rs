@@ -274,6 +274,7 @@ fn recent_destinations_clause(journal: &Journal) -> String {
     const MAX_NAMED_DESTINATIONS: usize = 3;
 
     let mut names = BTreeSet::new();
+    // Sequence numbers are above 0, so this visits all of the journal's events, newest first.
     for event in journal.events_after(0).iter().rev() {
         // The path `/` says nothing about a webhook.
         let has_name = !matches!(event.destination.as_str(), "" | "/");

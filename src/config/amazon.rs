@@ -114,8 +114,8 @@ impl AmazonConfig {
             && !RESERVED_ATTRIBUTE_PREFIXES.into_iter().any(has_prefix)
     }
 
-    /// Identifies where the sink's queues or topics are, as far as the file says: by the endpoint,
-    /// the region and the account.
+    /// Identifies where the sink's queues or topics are, by the endpoint, the region and the
+    /// account, as far as those are configured.
     pub(super) fn address(&self) -> String {
         let mut parts = vec![self.endpoint.as_deref().unwrap_or(self.service.key())];
         parts.extend(self.aws_iam.region.as_deref());

@@ -3,7 +3,7 @@
 //!
 //! [`AnyBackend`] and [`AnySource`] forward each call of the relay to the PostgreSQL or the
 //! Cassandra implementation. Only control calls pass through them, because events travel on
-//! channels.
+//! channels. Large futures are boxed with `Box::pin`, which keeps their callers' futures small.
 
 use std::any::Any;
 use std::sync::Arc;

@@ -130,8 +130,8 @@ pub struct RabbitMqStartOptions<'a> {
 }
 
 impl RabbitMqSink {
-    /// Connects to the first server that accepts the login, and starts the driver. It verifies that
-    /// the named exchanges exist, or creates them if `create` is configured.
+    /// Connects to the first server that accepts the login, and starts the driver. Also verifies
+    /// that `options.exchanges` exist, or creates them if `create` is configured.
     ///
     /// # Errors
     ///
@@ -165,6 +165,7 @@ impl RabbitMqSink {
             match checked {
                 Ok(missing_objects) => missing = missing_objects,
                 Err((destination, failure)) if options.is_dry_run => {
+                    // The caller learns from this report which destination has failed.
                     mailbox.put(Report::Blocked { destination, failure: failure.clone() });
                     return Err(failure);
                 }
@@ -235,7 +236,7 @@ impl SinkClient for RabbitMqSink {
     /// never be a valid AMQP message is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // The event is declined if too many messages are in flight, or if the relay has not taken
-        // the last reset yet.
+        // the last reset report from the mailbox yet.
         let pending_messages = self.pending_batch.len();
         let reports_taken = self.handle.mailbox.reports_taken();
         let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {

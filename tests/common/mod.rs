@@ -7,7 +7,7 @@
 //! | `port`, `process`, `log` | Free TCP ports, child processes, and the logs of those processes after a failure |
 //! | `shared_servers` | The servers that all tests share, each started on its first use |
 //! | `postgres`, `nats`, `nginx` | Servers that a test starts for itself |
-//! | `amazon` | Emulators of SQS and SNS, which Amazon's SDK reads |
+//! | `amazon` | Emulators of SQS and SNS, and a reader for their messages |
 //! | `http` | A minimal HTTP client |
 //! | `proxy` | A TCP proxy that simulates network faults |
 //! | `namespace` | A Linux network namespace, in which the benchmarks run PostgreSQL |

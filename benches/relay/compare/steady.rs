@@ -21,8 +21,8 @@ use crate::steady::{json_number, last_phase, write_to_topics};
 use crate::usage::{self, CpuMeter};
 
 const WARM_UP_SECONDS: u64 = 3;
-/// The shortest warm-up of an older build behind a proxy. Without merged requests, its producer
-/// pool must first grow to its size.
+/// The shortest warm-up of an older build behind a proxy. Such a build does not merge Produce
+/// requests, so it needs time to add the Kafka producers that the load requires.
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
 /// Each scenario has a name, a title, the events per second, the events per transaction, and a
@@ -349,7 +349,7 @@ async fn run(
     let latencies = last_phase(&consumer.finish().await);
     let memory = usage::peak_memory(pid) / f64::from(1 << 20);
     running.stop().await;
-    assert_eq!(latencies["count"], written, "the consumer of {contender:?} has other events");
+    assert_eq!(latencies["count"], written, "{contender:?}: consumed and written events differ");
     vec![
         ("relay", "Relay, % of a core", Some(relay)),
         ("broker", "Broker, %", Some(broker)),

@@ -3,7 +3,7 @@
 //! A walsender reports its position whenever it has caught up, even if the WAL has no events. A lag
 //! in one sample proves nothing, because the last WAL record can stay half written for many
 //! seconds, and cannot be sent meanwhile. The WAL must therefore also have grown since the first
-//! such sample, while the relay made no progress.
+//! sample with a lag, while the relay made no progress.
 
 use super::report::SlotReport;
 use crate::primitives::lsn::Lsn;
@@ -129,6 +129,8 @@ mod tests {
     #[test]
     fn an_idle_database_an_incomplete_record_and_a_full_window_are_no_stall() {
         let full_window = RelayStatus { window_events: 9, ..relay_at(100) };
+        // In an idle database, the WAL ends at the relay's position. With a half-written record, it
+        // ends further on, but does not grow.
         for (relay, wal_ends) in
             [(relay_at(100), [100; 3]), (relay_at(100), [108; 3]), (full_window, [200, 300, 400])]
         {

@@ -7,13 +7,13 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// Lists the other relays' roles that can read parked events, but not all of the outbox tables with
-/// the OIDs `$2`. `$1` is this relay's role.
+/// Lists the other relays' roles that can read parked events, although they cannot read one of this
+/// relay's outbox tables. `$1` is this relay's role, and `$2` has the OIDs of those tables.
 ///
-/// The state does not record a relay's role, so any role that was granted `INSERT` on the table
-/// counts as a relay's role. That leaves out monitoring roles. Administrators are left out too, and
-/// so is a group that this relay's role belongs to. If the relay has no tables, it reads only
-/// logical messages, and every other relay's role is listed.
+/// The stored state does not record a relay's role, so any role that was granted `INSERT` on
+/// `pgoutbox.parked` counts as a relay's role. That leaves out monitoring roles. Administrators are
+/// left out too, and so is a group that this relay's role belongs to. If the relay has no tables,
+/// it reads only logical messages, and every other relay's role is listed.
 const OTHER_READERS_SQL: &str = "\
 SELECT reader.rolname::text
 FROM pg_class AS parked

@@ -1,8 +1,8 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
 //! [`RelayToDrop`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and
-//! [`execute`] runs that plan. A drop has one *target*, a `RelayToDrop`, for a single relay, or one
-//! for each shard of a set. A target's `name` is that of its slot and stored state, and `None` for
+//! [`execute`] runs that plan. A `RelayToDrop` is also called a *target*. Dropping a set of shards
+//! has one target per shard. A target's `name` is that of its slot and stored state, and `None` for
 //! a temporary slot. Its `source` is its configuration, if that is known, and its `relays` are the
 //! stored states of all relays in the database. The other submodules provide the refusals and the
 //! advice of the command:

@@ -35,8 +35,8 @@ impl Batch {
     }
 }
 
-/// Puts each event into one batch, within the connector's limits. The batches are sorted by their
-/// first delivery.
+/// Puts each event into one batch, within the connector's limits. An event that alone exceeds the
+/// size limit gets a batch of its own. The batches are sorted by the ID of their first delivery.
 pub(super) fn form_batches<C: Connector>(
     connector: &C,
     events: Vec<(DeliveryId, RoutedEvent)>,

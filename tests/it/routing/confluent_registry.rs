@@ -110,6 +110,8 @@ async fn references_and_shared_schemas_stay_in_their_context(server: Server) {
     assert_eq!(values, [paid.clone(), paid, framed(prod_id, &[2]), framed(default_id, &[2])]);
 }
 
+/// The latest version requires `amount`, which the event lacks, so the relay must encode the event
+/// with the earlier version.
 async fn a_forward_compatible_version_does_not_reject_the_deployed_format(server: Server) {
     let fixture = Fixture::new(server).await;
     let Fixture { registry, database, .. } = &fixture;
@@ -123,6 +125,7 @@ async fn a_forward_compatible_version_does_not_reject_the_deployed_format(server
     assert_eq!(fixture.read_values(1), [framed(deployed_id, &[2])]);
 }
 
+/// Waits until the relay has counted at least `count` failures because of an encryption rule.
 async fn wait_until_held(relay: &Relay, count: f64) {
     wait_until("the held events", async || {
         let held = relay.counter("pgoutbox_events_failed_total", &["encryption_rule"]).await;
@@ -131,6 +134,8 @@ async fn wait_until_held(relay: &Relay, count: f64) {
     .await;
 }
 
+/// Version 1 of each subject has no rules, and version 2 has an encryption rule. The rule must hold
+/// the events even of a route that pins version 1, and despite `refused: drop`.
 async fn an_encryption_rule_holds_events_until_the_route_ignores_it(server: Server) {
     let fixture = Fixture::new(server).await;
     let Fixture { registry, database, topics } = &fixture;
@@ -196,11 +201,11 @@ async fn an_encryption_rule_that_is_added_later_holds_events_until_it_is_disable
     let relay = Relay::streaming(&settings).await;
 
     // The event does not match the loaded version, so it triggers a refresh.
-    register_rule(false);
+    register_rule(/* is_disabled */ false);
     database.insert("order", "0", 1).await;
     wait_until_held(&relay, 1.0).await;
 
-    let id = register_rule(true);
+    let id = register_rule(/* is_disabled */ true);
     database.insert("order", "0", 2).await;
     assert_eq!(fixture.read_values(2), [framed(id, &[2]), framed(id, &[4])]);
 }
@@ -232,8 +237,9 @@ async fn a_rate_limit_does_not_restart_the_load(server: Server) {
     let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
     let settings = fixture.init(vec![json!({"avro": avro})]);
 
-    // Version 1 is loaded last.
-    registry.throttle("/subjects/order/versions/1", 3);
+    // Version 1 is loaded last, and its first three requests get a 429. The relay must repeat only
+    // that request, and not the one for version 2.
+    registry.throttle("/subjects/order/versions/1", /* count */ 3);
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_for_log(&["keeps returning rate limit errors"]).await;
     assert_eq!(registry.request_count("/subjects/order/versions/1"), 4);
@@ -262,6 +268,8 @@ async fn a_restrictive_registry_does_not_prevent_the_start(server: Server) {
     // the list, and fetch a reference with `?deleted=true`, because it may be soft-deleted.
     registry.reject(&format!("{api}/subjects"), 400);
     registry.reject(&format!("{api}/subjects/retired/versions/1"), 404);
+    // The relay must also start although it can fetch neither another topic's subject, nor the
+    // latest version of its own, which it would only check for encryption rules.
     registry.reject(&format!("{api}/subjects/{invalid_subject}/versions/1"), 422);
     registry.reject(&format!("{api}/subjects/{subject}/versions/latest"), 403);
     let _relay = Relay::streaming(&settings).await;

@@ -130,7 +130,7 @@ impl Session<'_, '_> {
         // `confirmed` is also the number of the first unconfirmed one. `Isolation` is the
         // check that undeliverable events do not hold back the confirmed position.
         let committed = self.world.facts.len();
-        ensure!(Isolation, confirmed == committed, "event {confirmed} holds the stream");
+        ensure!(Isolation, confirmed == committed, "event {confirmed} is still unconfirmed");
         Ok(())
     }
 
@@ -152,7 +152,7 @@ impl Session<'_, '_> {
             && world.wal.table_read.is_none()
             && world.store.rows.is_empty()
             && world.conditions.degraded == [None; TOPIC_COUNT]
-&& world.is_paused == [false; 2]
+            && world.is_paused == [false; 2]
             && world.conditions.is_down == [false; 2]
             && !(0..TOPIC_COUNT).any(|topic| world.conditions.rejects_writes_to(topic))
     }

@@ -73,14 +73,14 @@ impl Session<'_, '_> {
     }
 
     /// Sends `count` events to a slow or throttling `topic`, advancing the clock by `step` at a
-    /// time. The topic makes progress, so the relay must neither park nor become blocked, and
-    /// must retry at most every second event.
+    /// time. The topic makes progress, so the relay must neither park nor become blocked. Apart
+    /// from a fixed allowance, it may make at most half as many retries as there are events.
     fn check_slow_destination(&mut self, topic: Topic, count: usize, step: Duration) -> Checked {
         let last_id = self.commit_events_for_keys(vec![NO_KEY; count], topic);
         for id in last_id + 1 - count..=last_id {
             self.expect_written(id, 10 * SECOND, step)?;
             let is_treated_as_healthy = self.world.store.rows.is_empty() && !self.is_blocked();
-            ensure!(Timeliness, is_treated_as_healthy, "a slow destination counts as failing");
+            ensure!(Timeliness, is_treated_as_healthy, "a slow topic was treated as failing");
         }
 
         let SharedClient(client_state) = &self.clients[Broker::of_topic(topic) as usize];
@@ -115,7 +115,7 @@ impl Session<'_, '_> {
                 self.advance_and_run(SECOND)?;
             }
             // The relay has two rounds to learn that only some keys fail.
-            ensure!(Timeliness, round < 2 || !self.is_blocked(), "a key's repeats are an outage");
+            ensure!(Timeliness, round < 2 || !self.is_blocked(), "failing keys blocked the relay");
         }
         // The failing events must be parked by now, so that the confirmed position has passed every
         // event.

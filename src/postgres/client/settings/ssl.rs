@@ -185,6 +185,7 @@ fn parse_client_identity<'a>(
     }
 }
 
+/// Parses `ssl_min_protocol_version`. A minimum below TLS 1.2 is accepted, and raised to 1.2.
 fn parse_min_version(value: Option<&str>) -> Result<TlsVersion, Failure> {
     match value.map(str::to_ascii_lowercase).as_deref() {
         None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => Ok(TlsVersion::V1_2),

@@ -1,7 +1,7 @@
 //! Tests the producer pool's invariants under random histories, and the sizes that it chooses under
 //! simulated load.
 //!
-//! The model ignores `Command::WithdrawStalled`.
+//! The model submits `Command::WithdrawStalled`, but does nothing when the pool asks to run it.
 //!
 //! `model.step(500, 1)` lets 500 ms pass and acknowledges one event. `lane(0, 0)` is the first
 //! topic's first partition. `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which
@@ -108,6 +108,8 @@ impl Model {
             self.is_relay_waiting = true;
             return;
         };
+        // New producers must get no event before the relay has taken the reset report, which
+        // restarts its slow start.
         assert!(
             !self.are_producers_closed && self.reports_taken >= self.last_reset_report,
             "sent before the slow start"
@@ -161,6 +163,7 @@ impl Model {
                 let size = self.connecting.take().unwrap();
                 // Only shrinking is allowed while the cluster is not healthy.
                 assert!(size < self.pool.size() || self.observed.cluster == ClusterState::Healthy);
+                // A pending replacement must take precedence over the switch.
                 assert!(self.observed.replacement.is_none(), "a failure was discarded");
                 self.activate(size);
             }
@@ -387,8 +390,10 @@ fn the_bytes_in_flight_follow_a_partition_to_its_new_leader() {
         assignment.on_sent(lane, 600_000);
         assignment.on_sent(lane, 1);
     }
+    // Together, the two partitions exceed the 1 MB of a merged request.
     assert_eq!(assignment.max_needed_requests(MERGED_REQUEST_BYTES), 2);
 
+    // Once they have different leaders, one request to each leader suffices.
     assignment.producer_for(lanes[0], LEADER + 1);
     assert_eq!(assignment.max_needed_requests(MERGED_REQUEST_BYTES), 1);
 

@@ -109,8 +109,8 @@ async fn repeated_renames_a_new_type_and_a_rollback_are_followed(mut fixture: Fi
     assert!(errors.is_empty(), "an old name is only a warning: {errors:?}");
 }
 
-/// The configuration changes in the same deployment, so the older rows lack the name that `columns`
-/// and `order_by` have.
+/// The settings `columns` and `order_by` change to `job_id` in the same deployment as the column.
+/// Older rows have no `job_id`, and must take their key from `order_id` instead of `aggregate_id`.
 async fn an_unused_column_with_the_default_name_never_becomes_the_key(mut fixture: Fixture) {
     fixture.sql.run("ALTER TABLE outbox ADD aggregate_id text DEFAULT 'unused'").await;
     fixture.paste_table_setting("order_by: [order_id]");
@@ -124,8 +124,9 @@ async fn an_unused_column_with_the_default_name_never_becomes_the_key(mut fixtur
     fixture.finish().await;
 }
 
-/// A dropped, a generated and an unlisted column precede the key, which is the last column of the
-/// table's partition.
+/// Streamed rows omit three columns that precede the key `order_id`: a dropped one, a generated
+/// one, and `note`, which the publication's column list leaves out. In the table's partition, the
+/// key is also moved to the last position.
 async fn columns_are_followed_although_streamed_rows_omit_or_reorder_others(mut fixture: Fixture) {
     let publication = fixture.database.name();
     let setup = format!(

@@ -136,12 +136,12 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
         "SELECT 1 FROM pg_replication_slots WHERE slot_name = '{name}' AND synced AND NOT temporary
          AND pg_last_wal_replay_lsn() >= '{end}'"
     );
-    wait_until("the standby to have it all", async || standby_sql.value(&ready).await).await;
+    wait_until("the standby's slot and WAL", async || standby_sql.value(&ready).await).await;
 
     // Disconnect the standby, and deliver an event that only the primary has.
     standby_sql.alter_system("primary_conninfo", "").await;
     let receiver_has_stopped = "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)";
-    wait_until("a standby that hears nothing", async || {
+    wait_until("the standby to disconnect", async || {
         standby_sql.value(receiver_has_stopped).await
     })
     .await;
@@ -155,7 +155,7 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   VALUES ('order', 'a', 'happened', '{\"new\": 2}')";
     standby.cluster().connect(name).await.run(insert).await;
-    reader.read_until("what the new primary has", |all| {
+    reader.read_until("the new primary's event", |all| {
         deduplicated_texts(all).iter().any(|text| text.contains("new"))
     });
     assert_eq!(relay.exit_status(), None);
@@ -181,7 +181,7 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     // shutdown begins.
     database.sql().run("CREATE TABLE busy (x int)").await;
     let stop = tokio::task::block_in_place(|| primary.stop("fast"));
-    assert!(stop.has_stopped, "no end after {:?}", stop.took);
+    assert!(stop.has_stopped, "the primary is still running after {:?}", stop.took);
 }
 
 /// A primary and a standby that synchronizes its slots. The relay's URL lists both, and reaches the
@@ -199,6 +199,7 @@ impl FailoverPair {
         let primary = PrivatePostgres::start(Server::Newest, &[]).await;
         let standby = primary.start_failover_standby().await;
         let database = Database::create_on(&primary.cluster(), "pair").await;
+        // Let the slot stream without waiting for the standby, which the tests promote.
         database.sql().alter_system("synchronized_standby_slots", "").await;
         database.create_outbox().await;
         let proxy = Proxy::start(primary.cluster().port()).await;
@@ -245,6 +246,7 @@ async fn the_active_and_the_standby_instance_both_leave_a_frozen_primary() {
         "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'happened')";
     pair.standby.cluster().connect(pair.database.name()).await.run(insert).await;
     wait_until("the event", async || first.printed().pop().or(second.printed().pop())).await;
+    // Each instance logs that it has given up its connection to the old primary.
     second.wait_for_log(&["is no longer the primary"]).await;
     first.wait_for_log(&["cannot stream"]).await;
 }

@@ -9,6 +9,9 @@
 //!
 //! `pgoutbox wait` exits with code 0 once the existing rows are processed, and with 1 if one is
 //! parked or unaccounted. `pgoutbox audit` exits with 1 if it lists a row.
+//!
+//! `clean_until_remaining_ids` repeats `pgoutbox clean` until only the rows with the given IDs are
+//! left.
 
 use serde_json::json;
 
@@ -231,6 +234,8 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     outbox.wait_processed().await;
     relay.terminate().await;
 
+    // Neither the update nor the rename may make a row unaccounted. A row in `pgoutbox.parked`
+    // stands in for a receipt, so emptying that table makes row 5 depend on its own receipt.
     outbox.run_sql("DELETE FROM pgoutbox.parked; UPDATE outbox SET note = 'x'; ALTER TABLE outbox RENAME TO events").await;
     outbox.set_source_option("tables", json!(["public.events"]));
     let mut relay = Relay::streaming(&outbox.settings).await;
@@ -270,6 +275,7 @@ async fn outbox_with_unaccounted_row(server: Server) -> Outbox {
 
 async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) {
     let outbox = outbox_with_unaccounted_row(server).await;
+    // This audit lists row 2, and suggests a command to resolve it.
     outbox.assert_exit_and_output("audit", 1, &["pgoutbox audit -c "]);
     // Retention must keep row 2 even if the relay's role can no longer write receipts.
     outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
@@ -297,10 +303,12 @@ async fn column_conversions_keep_the_audit_or_move_the_receipt_horizon(server: S
     outbox.assert_exit_and_output("audit", 1, &["1 processed row without"]);
     outbox.assert_exit_and_output("audit --accept --reason test", 0, &[]);
 
-    // Rounding the creation times invalidates the existing receipts.
+    // Rounding the creation times invalidates the existing receipts, so the audit omits the table
+    // until it has a new receipt horizon.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
     outbox.assert_exit_and_output("audit", 0, &["is not audited"]);
-    // The audit must also report a creation time that has no time zone.
+    // The started relay sets that horizon. The audit must then report a creation time that has no
+    // time zone.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.assert_exit_and_output("audit", 0, &["has no time zone"]);

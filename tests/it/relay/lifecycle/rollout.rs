@@ -45,7 +45,7 @@ async fn a_rollout_under_load_loses_nothing(server: Server) {
     let history = load.stop().await;
     let report = judge_topics(&history, read_all_committed(&history, &mut reader), &fixture.topics);
     report.assert_clean();
-    assert_eq!(report.duplicates, 0, "a relay that is asked to stop confirms everything");
+    assert_eq!(report.duplicates, 0, "a graceful stop caused duplicates");
 }
 
 /// A frozen proxy hides the relay's death from PostgreSQL, which releases the slot only after
@@ -88,7 +88,7 @@ async fn a_misconfigured_relay_never_becomes_ready_and_the_old_one_continues(ser
         let readiness_path = Probe::from_chart("readinessProbe").path;
         let exit_status = wait_until("the end of a relay that cannot run", async || {
             let answer = new.get(&readiness_path).await;
-            assert!(answer.is_none_or(|(code, _)| code == 503), "it is ready");
+            assert!(answer.is_none_or(|(code, _)| code == 503), "the new relay became ready");
             new.exit_status()
         });
         assert_eq!(exit_status.await.code(), Some(code), "{}", new.log());
@@ -113,6 +113,7 @@ async fn a_missing_topic_keeps_a_new_relay_from_getting_ready(server: Server) {
     let mut new =
         Relay::start(&fixture.settings.clone().with("routes", routes).with_free_http_port());
     new.wait_status("a topic to be missing", |status| {
+        // A standby counts as ready, so the new relay must not become one yet.
         assert_ne!(status["state"], "standby");
         status["reason"].as_str().is_some_and(|reason| reason.contains(&missing))
     })
@@ -136,7 +137,7 @@ async fn start_ready_relay(settings: &Settings) -> Relay {
     for probe in ["startupProbe", "readinessProbe"].map(Probe::from_chart) {
         let mut probe_timer = interval(probe.period);
         // This fails the test if the probe does not succeed in time.
-        with_stall_timeout("a relay that begins", async {
+        with_stall_timeout("a new relay to pass its probe", async {
             loop {
                 probe_timer.tick().await;
                 if relay.get(&probe.path).await.is_some_and(|(code, _)| code == 200) {

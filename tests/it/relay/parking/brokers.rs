@@ -114,7 +114,8 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     let orders = json!({
         "match": {"aggregate_type": "order"}, "sink": "events", "topic": fixture.topics.name("order"),
     });
-    // A second, available sink makes the relay park during the outage.
+    // A second, available sink makes the relay park during the outage. It does so without delay,
+    // because the 30 events will fill more than half of the window.
     let settings = fixture
         .settings
         .clone()

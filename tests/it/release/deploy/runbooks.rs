@@ -28,7 +28,7 @@ const COMMANDS: [&str; 16] = [
 fn page_names() -> BTreeSet<String> {
     let entries = fs::read_dir(repo_path(FOLDER)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.map(|name| name.strip_suffix(".md").expect("a page").to_owned()).collect()
+    names.map(|name| name.strip_suffix(".md").expect("not a .md file").to_owned()).collect()
 }
 
 /// Returns the name of the page that the runbook URL of `rule` links to.
@@ -43,7 +43,7 @@ fn page_of(rule: &AlertRule) -> String {
 fn each_alert_has_a_page_and_each_page_an_alert() {
     let mut pages = page_names();
     // The README is the index, and belongs to no alert.
-    assert!(pages.remove("README"), "the page about them");
+    assert!(pages.remove("README"), "the runbooks have no README");
     let rules = AlertRule::defaults(FOLDER);
     let needed: BTreeSet<String> = rules.iter().map(page_of).collect();
     assert_eq!(pages, needed);
@@ -104,5 +104,5 @@ async fn the_read_only_queries_in_runbooks_succeed(server: Server) {
     }
 
     // The test must not pass merely because it no longer finds the SQL blocks.
-    assert!(queries_run > 15, "{queries_run}");
+    assert!(queries_run > 15, "only {queries_run} queries were found");
 }

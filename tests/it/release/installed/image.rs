@@ -134,10 +134,10 @@ async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
         let output = image.command(&settings, "check").output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    // The broker's certificate is from a private CA, so `check` must reject the broker as a
-    // stranger until a bundle contains that CA.
+    // The broker's certificate is from a private CA, so `check` must reject the broker until a
+    // bundle contains that CA.
     let (code_without_ca, _) = check();
-    assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
+    assert_eq!(code_without_ca, Some(1), "`check` did not reject a broker with an unknown CA");
 
     for bundle in CA_BUNDLE_PATHS {
         // Remove the earlier bundles, so that only the current path can supply the CA. This also

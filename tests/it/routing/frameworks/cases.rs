@@ -75,6 +75,8 @@ pub(super) const RAILS: Case = Case {
     guessed_key: Some("17"),
 };
 
+/// Spring Modulith writes one row per listener of an event. Only the row of `RelayListener` must be
+/// sent.
 pub(super) const SPRING_MODULITH: Case = Case {
     section: "Spring Modulith",
     tables: "CREATE TABLE event_publication (id uuid PRIMARY KEY, listener_id text NOT NULL,

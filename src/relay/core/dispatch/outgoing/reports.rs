@@ -260,6 +260,9 @@ impl SinkDispatcher {
         receipts: &mut Recorder,
         now: Now,
     ) {
+        // An acknowledgement shows that the broker works again, so the given-up events are assumed
+        // to have arrived or been lost by now. During a pause they stay counted, because the pause
+        // must warn that they may have arrived after it began.
         if !self.is_paused() {
             self.unanswered.forget_given_up();
         }
@@ -430,6 +433,8 @@ impl SinkDispatcher {
 
         self.metrics.retries.inc_by(requeued);
         if requeued > 0 {
+            // `again` repeats `events` under the name that earlier releases logged, so that saved
+            // log searches keep working.
             info!(
                 sink = self.name,
                 events = requeued,
