@@ -166,7 +166,7 @@ async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_cre
     .await;
     sql.run("VACUUM ANALYZE pgoutbox.receipts").await;
 
-    // Deliver a row that is already deleted, so that only its receipt remains.
+    // Delete a row before the relay delivers it from the WAL, so that only its receipt remains.
     sql.run(&insert_rows_sql(table, 1, rows_per_transaction, "'2'")).await;
     let deleted_id =
         sql.value(&format!("DELETE FROM {table} WHERE payload = '2' RETURNING id")).await.unwrap();

@@ -13,8 +13,8 @@ use crate::report::finding::{Finding, Level, Remedy};
 /// if it can. `config` must be in WAL mode.
 pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
     let settings = Settings::from_config(config)?;
-    // A failure to connect counts as an obstacle, because WAL mode rejects a connection pooler that
-    // the preview can still use.
+    // A failure to connect is returned as the reason instead of as an error, because WAL mode
+    // rejects a connection pooler that the preview can still use.
     let session = match client::connect(&settings, "pgoutbox check").await {
         Ok(session) => session,
         Err(failure) => return Ok(Some(failure)),

@@ -31,8 +31,8 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string(),
         Filter::EpochUs => parse_epoch_micros(text)?.to_string(),
         // These two do not change the text. They matter when the placeholder is part of a JSON
-        // message: `text` has it quoted as a string, and `json` has it embedded as it is,
-        // for which it must be valid JSON.
+        // message. With the filter `text`, the value is quoted as a string. With `json`, it is
+        // embedded as it is, and must therefore be valid JSON.
         Filter::Text => return Some(()),
         Filter::Json => return is_json(text).then_some(()),
         // A missing or malformed trace context gives empty text, so that it does not make the event

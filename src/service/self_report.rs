@@ -1,5 +1,5 @@
-//! Keeps this instance's entry up to date for the other instances. The entry has the state and, for
-//! the active instance, a *report* of its problems, parked events and pauses.
+//! Keeps this instance's entry up to date for the other instances. The entry has the relay's state
+//! and, for the active instance, a *report* of its problems, parked events and pauses.
 //!
 //! Every change of the entry is a write to the database. So a report is replaced immediately only
 //! if its state, problems, obstacles or pauses have changed. If only its counts have changed, it is
@@ -18,13 +18,15 @@ use crate::relay::instances::StreamRole;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts a task that describes the relay of `status`, until the returned set is dropped.
+/// Starts a task that updates this instance's entry from `status`, until the returned set is
+/// dropped.
 pub(super) fn spawn(status: Status) -> JoinSet<Infallible> {
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut published = None;
         loop {
             let instances = &status.instances;
+            // Only the active instance has a report, and only other instances read it.
             let has_readers =
                 instances.role() == StreamRole::Active && !instances.roster().others.is_empty();
             let current = if has_readers { status.snapshot().active } else { None };
@@ -85,6 +87,7 @@ fn causes(report: &ActiveStatus) -> Vec<Value> {
 /// Extracts the counts, and the ID of each obstacle's oldest event. It omits the values that change
 /// with each failed retry, so that an idle relay writes nothing.
 fn counts(ActiveStatus { parked, paused, .. }: &ActiveStatus) -> Vec<Value> {
+    // `settled` counts the dead letters, and `more_obstacles` the obstacles that are not listed.
     let mut parts = vec![json!([parked.events, parked.settled, parked.more_obstacles])];
     parts.extend(parked.obstacles.iter().map(|it| json!([it.events, it.parked, it.event])));
     parts.extend(paused.iter().map(|pause| json!(pause.events)));

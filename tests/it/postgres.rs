@@ -7,8 +7,8 @@
 //!   stands in SQL. The string that a test passes to create a database, topics or a fixture only
 //!   becomes part of such a name. The relay is named `orders`.
 //! - The setting `mode` is `wal` to stream from a slot, or `table` to poll.
-//! - `database.insert(aggregate_type, aggregate_id, n)` commits event `n`, whose payload is `{"n":
-//!   n}`. `read_count(n)` waits until `n` records have arrived in total.
+//! - `database.insert(aggregate_type, aggregate_id, n)` commits event `n`, whose payload is
+//!   `{"n": n}`. `read_count(n)` waits until `n` records have arrived in total.
 //! - A `Workload` writes random events, and returns the *history* of those that it committed.
 //!   `judge_topics` compares the delivered records with that history.
 //! - `small_unless_soak(a, b)` is `b` in the long *soak run*, and `a` otherwise.
@@ -16,8 +16,9 @@
 //!   `with_short_waits` shortens its backoff and its waits before it parks or audits.
 //! - `Refusal::from_run` runs a relay that must refuse to start, and `code_spans` returns the
 //!   commands that a printed fix has between backticks.
-//! - A wait's text only describes it in a timeout's message. A closure that returns `Err` reports
-//!   its progress, and the wait times out once that stops changing.
+//! - The text passed to a function such as `wait_until` appears only in the message of a timeout.
+//!   If the function's closure returns `Err`, that value is the progress so far, and the wait times
+//!   out once it stops changing.
 
 pub(crate) mod connection;
 pub(crate) mod monitor;

@@ -17,7 +17,8 @@ use crate::report::parked::{
     EventSelection, ListedEvent, ListedQueue, ParkedColumn, ParkedEventSummary, ParkedRow,
 };
 
-/// The metadata of one shard's parked events. Their column values are loaded on demand.
+/// The metadata of one shard's parked events. Their column values are loaded on demand, so the
+/// listings have no `aggregate_id`.
 pub struct ParkedEvents {
     index: ParkedIndex,
 }
@@ -38,7 +39,7 @@ impl ParkedEvents {
     }
 
     /// Groups the waiting events by sink and ordering key, and lists the resulting queues whose
-    /// hashes exceed `after`.
+    /// hashes exceed `after`. They are sorted by hash, so that a caller can page through them.
     pub fn list_queues(&self, after: Option<i64>) -> Vec<ListedQueue> {
         let everything = ParkedFilter { all: true, ..ParkedFilter::default() };
         let waiting = [ParkedState::Parked, ParkedState::Halted];

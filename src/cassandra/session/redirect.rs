@@ -72,7 +72,9 @@ pub(super) struct RedirectedPage {
     reports: Option<mpsc::Receiver<ResendReport>>,
     /// The results of the current attempt so far. Tickets ascend in the order of `events`.
     results: BTreeMap<ResendTicket, ResendResult>,
+    /// The number of events before the first attempt.
     initial_event_count: usize,
+    /// The earliest time for the next attempt.
     retry_at: Instant,
 }
 
@@ -123,6 +125,7 @@ impl Redirect {
         page: &mut RedirectedPage,
     ) -> Result<bool, Failure> {
         if page.reports.is_none() && Instant::now() >= page.retry_at {
+            // This delays the next attempt if `submit` fails.
             page.retry_at = Instant::now() + RETRY_DELAY;
             self.submit(request, page).await?;
         }
@@ -159,8 +162,8 @@ impl Redirect {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
         // A resent event must not overtake a parked event of its key. So first send a `Watch` order
         // for the page's keys: the core replies with those that have parked events, and from then
-        // on sends its results to `reports`. `incomplete` is empty, because this module needs no
-        // reports about newly delivered events.
+        // on sends its results to `reports`. `WatchRequest::incomplete` is empty, because this
+        // module need not learn when a live event brings an incomplete key up to date.
         let (reply, watched) = oneshot::channel();
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =

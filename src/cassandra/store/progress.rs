@@ -34,7 +34,8 @@ pub struct TopicProgress {
     pub sweeps: Vec<Sweep>,
     /// An unscheduled sweep, such as one that retention has requested.
     pub extra: Sweep,
-    /// The time of the last request that was added to `extra`, so that no request is added twice.
+    /// The time of the last request for a sweep that was added to `extra`, so that no request is
+    /// added twice.
     pub requested_at: Timestamp,
 }
 
@@ -91,6 +92,8 @@ pub struct ResendProgress {
 }
 
 impl TopicProgress {
+    /// Creates the progress of a topic that is read from `start`. Its single, empty sweep records
+    /// that start, from which [`Self::configure_sweeps`] creates the configured sweeps.
     pub fn new(layout: String, start: Cursor) -> Self {
         let sweeps = vec![Sweep { done: start, target: start, due: Timestamp::default() }];
         Self {

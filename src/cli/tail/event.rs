@@ -267,6 +267,7 @@ fn format_destination(
             format!("{word} {topic}, key {}", String::from_utf8_lossy(key))
         }
         (Destination::Topic(topic), None) => format!("{word} {topic}, no key"),
+        // `label` omits an empty routing key from the name.
         (exchange, _) => Destination::label(&exchange.name()).to_owned(),
     }
 }

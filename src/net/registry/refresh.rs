@@ -74,6 +74,8 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         due.sort_unstable_by_key(|(rank, ..)| *rank);
         for (_, source, subjects, subject) in due.into_iter().take(REFRESHES_PER_TICK) {
             subject.begin_refresh(now);
+            // The initial load has verified the URL, so an unexpected response now counts as an
+            // outage of the registry.
             running.push(refresh_subject(source.with_verified_url(), subjects, subject, now));
         }
 

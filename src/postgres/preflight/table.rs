@@ -185,8 +185,8 @@ fn restriction_finding((table, restriction): &(TableName, String)) -> Finding {
 }
 
 /// Warns that the application's updates or deletes on `table` will fail, because the publication
-/// publishes them. `without_identity` lists the table itself, or those of its partitions, that lack
-/// a replica identity.
+/// publishes them. `without_identity` lists what lacks a replica identity: the table itself, or
+/// some of its partitions.
 pub fn replica_identity_warning(
     source: &PostgresConfig,
     (table, without_identity): &(TableName, Vec<TableName>),
@@ -247,6 +247,7 @@ pub async fn check_select_privilege(
     ))))
 }
 
+/// Returns the subject of a finding about `table`.
 pub fn subject(table: &TableConfig) -> String {
     format!("table `{}`", TableName::from(table))
 }

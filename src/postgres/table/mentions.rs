@@ -85,6 +85,7 @@ impl Table {
 /// comment.
 pub fn mentions(sql: &str, name: &str) -> bool {
     let sql = sql.to_ascii_lowercase();
+    // Within a quoted identifier, SQL doubles each quotation mark.
     let name = name.to_ascii_lowercase().replace('"', "\"\"");
     let is_word_character = |c: char| c.is_alphanumeric() || c == '_';
     sql.match_indices(name.as_str()).any(|(start, _)| {

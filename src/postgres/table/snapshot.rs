@@ -102,6 +102,7 @@ impl FromStr for PgSnapshot {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parsed = || {
             let mut parts = text.split(':');
+            // `xmin` is not kept, because `Self::xmin` derives it from the other two parts.
             let _xmin = parts.next()?;
             let xmax = parts.next()?;
             let running = parts.next()?;

@@ -38,6 +38,7 @@ impl Publisher {
         self.status.subscribe()
     }
 
+    /// Sets the state, and clears [`RelayStatus::state_causes`].
     pub fn set_state(&self, state: State) {
         self.update(|status| status.set_state(state, Vec::new()));
     }
@@ -106,6 +107,8 @@ impl Publisher {
                 true => (Tone::Good, "is connected"),
                 false => (Tone::Warning, "lost its connection"),
             };
+            // The lists are paired by position, but after a failed start, the status lists only
+            // the sink that has failed.
             if before.name == now.name {
                 self.journal.log_activity(tone, format!("sink `{}` {verb}", now.name));
             }

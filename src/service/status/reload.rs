@@ -22,7 +22,8 @@ pub struct ReloadStatus {
     pub outcome: Option<ReloadOutcome>,
     pub started_at: Option<Timestamp>,
     /// The time of the first refusal since a configuration was last applied. It stays set while
-    /// another attempt is pending, so that automatic retries do not interrupt the alert.
+    /// another attempt is pending, so that automatic retries do not interrupt the alert about a
+    /// refused reload.
     pub refused_since: Option<Timestamp>,
     /// The line of the configuration file that caused the latest of those refusals, if the parser
     /// named one.
@@ -165,6 +166,7 @@ mod tests {
     fn a_refusal_lasts_through_retries_until_a_reload_is_applied() {
         let reloads = Reloads::default();
         reloads.begin_attempt();
+        // The mistake is on line 7. The file's digest does not matter here.
         reloads.record_refused(Failure::configuration("unknown key"), Some(7), None);
         let first_refusal = reloads.status().refused_since;
         assert!(first_refusal.is_some());

@@ -13,6 +13,8 @@ pub(super) fn get_topic_attributes(topic_arn: &str) -> Bytes {
     begin_form("GetTopicAttributes", topic_arn).into()
 }
 
+/// Builds the request that publishes `messages`, with one entry for each.
+///
 /// Each entry's `Id` is the index of its message. The form itself numbers the members of a list
 /// from 1.
 pub(super) fn publish_batch(topic_arn: &str, messages: &[Message<'_>]) -> Bytes {

@@ -298,6 +298,7 @@ mod tests {
                 && !limit.was_recently_exceeded(now + FREQUENT_REREAD_PERIOD)
         );
 
+        // If the settings cannot be read again, the known limit stays in effect.
         let unreadable = SizeSettings::new(None, None);
         limit.update_settings(unreadable);
         assert_eq!(
@@ -363,6 +364,7 @@ mod tests {
         assert_eq!(limit.check_event(8999, COMPRESSED, now), SizeVerdict::Fits);
         assert_eq!(limit.check_event(9000, COMPRESSED, now + REJECTION_MAX_AGE), SizeVerdict::Fits);
 
+        // Rereading the same limit keeps the record of the rejection, and a new limit discards it.
         limit.update_settings(max_message_bytes(2000));
         assert_eq!(
             limit.check_event(9000, COMPRESSED, now),

@@ -28,6 +28,7 @@ fn shipped_files_suggest_retention() {
         "EOF",
     ));
 
+    // In the chart's README, the configuration ends at the next Helm value, `filesSecret`.
     let readme = read_repo_file("deploy/helm/pgoutbox/README.md");
     assert_suggests_retention(text_between(&readme, "config: |\n", "filesSecret"));
     // The example in `values.yaml` is commented out, so uncomment it.
@@ -47,6 +48,7 @@ async fn generated_files_suggest_retention(server: Server) {
     let connector = concat!(env!("CARGO_MANIFEST_DIR"), "/connectors/debezium/orders-kafka.json");
     assert_suggests_retention(&output_of(&["import", "debezium", connector]));
 
+    // The first example is generated for a database that has no tables yet.
     let database = Database::create(server, "starter").await;
     let example = || output_of(&["init", "--example", "--url", &database.admin_url()]);
     assert_suggests_retention(&example());

@@ -9,9 +9,9 @@
 //! flags (`cli`), configuration keys (`yaml`), HTTP routes (`http`), fields of JSON output
 //! (`json`), metrics and alert rules (`monitoring`), and the crate's public items (`rust`).
 //!
-//! `read_list` loads a list as `Entries`, a set of lines, and `assert_matches_list` compares one
-//! with the observed entries. `regex_captures` returns the first capture group of each match, and
-//! `member_paths` the path of each field in a JSON document, after a prefix.
+//! `read_list` loads a list as `Entries`, a set of lines, and `assert_matches_list` compares a list
+//! with the observed entries. `regex_captures` returns the first capture group of each match.
+//! `member_paths` returns the path of each field in a JSON document, with a given prefix before it.
 
 mod list;
 mod cli;

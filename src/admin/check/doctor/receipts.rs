@@ -61,6 +61,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let (Some(stored), Some(state)) = (&stored, state) else {
         return Ok(Vec::new());
     };
+    // Receipts are stored under the name of the set of shards, or of the slot without a set.
     let status = AuditStore { session, relay: stored.set_name() }.status(state).await?;
     if let Some(advice) = status.unaccounted_rows_advice() {
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);

@@ -4,7 +4,7 @@
 //!
 //! A table does not record its rows' transactions, so rows are routed with
 //! `Transaction::default()`. The router identifies a sink or a route by its index in the
-//! configuration, which is the `.0` of its `sink` and `route` fields.
+//! configuration, which is the `.0` of a routed event's `sink` or `route`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::primitives::failure::Failure;
 use crate::routing::{Located, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Routed, RoutedEvent, Router};
 use crate::sink::kafka::log::WholeRecord;
 
-/// An ID of at least this length, such as a UUID, does not occur in unrelated tables or topics.
+/// An ID of at least this length, such as a UUID, is assumed not to occur in unrelated tables or
+/// topics.
 const MIN_UNIQUE_ID_BYTES: usize = 16;
 
 pub(super) struct Matcher<'a> {

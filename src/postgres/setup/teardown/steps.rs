@@ -35,8 +35,8 @@ SELECT coalesce(obj_description(oid, 'pg_publication'), '')
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
-/// Describes one object in the schema `pgoutbox` other than the relay's tables (`$1`), sequence and
-/// functions.
+/// Describes one object in the schema `pgoutbox` that is not the relay's own. The relay's objects
+/// are the tables in `$1`, and the sequence and functions that the query names.
 const UNRELATED_OBJECT_SQL: &str = "\
 SELECT pg_describe_object(classid, objid, objsubid)
 FROM pg_depend

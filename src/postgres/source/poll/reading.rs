@@ -183,7 +183,7 @@ impl Poller {
         self.backfills.start_time_slice(time_slice);
 
         // A round that was resumed from an earlier session has no snapshot time, and has not
-        // visited every table in this one.
+        // visited every table in this session.
         let is_full_round = at.is_some();
         if is_full_round {
             self.record_caught_up_xids(to.xmax);
@@ -205,6 +205,7 @@ impl Poller {
 
         if is_full_round && !self.has_polled {
             self.has_polled = true;
+            // This tells the relay that reading works, which clears an earlier session's failure.
             self.feed.report_position();
         }
     }
@@ -366,6 +367,7 @@ impl Poller {
         let ledger = &self.feed.ledger;
         let identity = table.row_identity_sql();
         let waiting = ledger.mark_queue.waiting().filter(|it| it.table.oid == table.oid);
+        // The code makes the poller treat this failure like a lock timeout on the table.
         if waiting.map(|it| it.rows.len()).sum::<usize>() >= MAX_UNMARKED_ROWS {
             return Err(Failure::transient(format!(
                 "too many delivered rows of `{}` cannot be marked",
@@ -374,8 +376,8 @@ impl Poller {
             .code(LOCK_NOT_AVAILABLE));
         }
 
-        // The window function sorts and numbers the rows. `identity` is an expression that
-        // identifies a row.
+        // The window function sorts the rows, and gives each the number that becomes its sort key
+        // in the page. `identity` is an expression that identifies a row.
         let rows = format!(
             "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
             select_rows_sql(

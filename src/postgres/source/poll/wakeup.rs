@@ -1,9 +1,9 @@
 //! Wakes the poller as soon as a row is committed, if `init --notify` has created the triggers that
 //! send a `NOTIFY`.
 //!
-//! A notification only ends a pause. The poller still finds the rows with a query, so a lost
-//! notification loses no event. The listening connection closes when the poller ends, which it does
-//! in a [smart shutdown](super::shutdown).
+//! A notification only ends the wait between two rounds. The poller still finds the rows with a
+//! query, so a lost notification loses no event. The listening connection closes when the poller
+//! ends, which it does in a [smart shutdown](super::shutdown).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,7 +74,7 @@ impl WakeupTrigger {
     }
 }
 
-/// The signal that ends the poller's pause, and the task that listens for notifications.
+/// The signal that ends the poller's wait, and the task that listens for notifications.
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
     /// The listener notifies this, and so do the poller's other background tasks when they have a
@@ -168,7 +168,7 @@ async fn keep_listening(
                 signal.notify_one();
                 let why = session.closed().await;
                 is_listening.store(false, Ordering::Relaxed);
-                // Wake the poller, so that it switches to shorter pauses.
+                // Wake the poller, so that it switches to shorter waits between rounds.
                 signal.notify_one();
                 retries = 0;
                 why

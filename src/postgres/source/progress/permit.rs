@@ -81,7 +81,7 @@ pub struct Permit {
     pub(super) covered_until: Lsn,
     /// Describes what the publication omits, if anything. No new position is reported meanwhile.
     pub coverage_gap: Option<Failure>,
-    /// The position in the stored state. Later ones are reported in tagged form.
+    /// The position in the stored state. Later ones are reported to the slot as tagged positions.
     pub stored: Lsn,
     /// The WAL position just after the last write that changed the stored list of tables or their
     /// pins.
@@ -121,9 +121,12 @@ pub struct Permit {
     pub(super) backfill_delay: Option<Failure>,
     /// The reason why the last check did not complete.
     pub failure: Option<Failure>,
-    /// A copy of `failure`, once it has recurred and proved to be lasting.
+    /// The failure that operators see: a copy of `failure`, once that has recurred and proved to be
+    /// lasting.
     pub state_error: Option<Failure>,
+    /// The events that a backfill has settled, which the reader suppresses if they are streamed.
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
+    /// This is set if the session must end, so that a new one can start.
     pub reopen: Option<ReopenReason>,
     /// This is set if another session has taken over or the server has restarted, so that this
     /// session must end.
@@ -147,7 +150,7 @@ pub enum ReopenReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
     Routine,
-    /// The reader is waiting for it, or a survey has a new outcome.
+    /// The reader is waiting for the check, or a survey has a new outcome.
     Immediate,
 }
 

@@ -26,7 +26,7 @@ use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTo
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// Selects the first event of each queue, and the number of its events. An event without a key has
-/// a queue of its own.
+/// a queue of its own, because its `unit_hash` includes its place.
 fn queues_query() -> String {
     let rows_at_first_place = rows_at_place_sql("$1", "unit");
     // Each place is converted to an array of two numbers, so that `min` can find the first of each
@@ -149,7 +149,7 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 ///
 /// Queues are read in that order until the events total `max_bytes`, but at least one event is
 /// loaded. A queue that did not fit gets no page, and must be requested again. One that no longer
-/// exists gets an empty page.
+/// exists gets an empty page, unless it comes after the last queue that had events to load.
 ///
 /// Columns get their roles from the current configuration. If their table is no longer configured,
 /// they have none.
@@ -314,7 +314,7 @@ fn add_pages_for_removed_queues(
     pages
 }
 
-/// Adds the values that are stored only in the outbox row, if that exists and they fit
+/// Adds the event's omitted values from its outbox row, if that row exists and the whole event fits
 /// `max_event_size`.
 pub(super) async fn fetch_omitted(
     session: &SqlSession,
@@ -339,7 +339,7 @@ pub(super) async fn fetch_omitted(
     Ok(())
 }
 
-/// Decodes a stored event, without its oversized values.
+/// Decodes a stored event, without its omitted values.
 pub(super) fn decode_event(stored: &StoredEvent<'_>, shape: Arc<Shape>) -> ParkedEvent {
     ParkedEvent {
         place: stored.place(),

@@ -163,6 +163,7 @@ impl ReceiptSource {
         &self,
         ReceiptFilter { written: (from, until), created }: ReceiptFilter,
     ) -> String {
+        // Without `created`, both bounds are NULL, which `IS NOT FALSE` lets pass.
         let (oldest, newest) = created.unzip();
         let bound = |time: Option<Timestamp>, otherwise: &str| {
             format!("coalesce({}, '{otherwise}'::timestamptz)", time_literal(time))

@@ -6,7 +6,7 @@
 //! | The key has | It becomes |
 //! |---|---|
 //! | A page that is being retried | `Stale`, and is reconciled again after that retry |
-//! | Other stored events | `Waiting` for its turn to be retried |
+//! | Stored events, but no such page | `Waiting` for its turn to be retried |
 //! | Only held events | `Due` for an immediate retry |
 //! | No events | Unblocked |
 //!
@@ -65,8 +65,7 @@ impl Queues {
         // new state.
         self.remove_from_lists(&changed);
 
-        // The change may have removed the event that was failing, so their groups may retry at
-        // once.
+        // A changed key may have lost the event that was failing, so its group may retry at once.
         let groups: HashSet<_> = changed.iter().filter_map(|id| self.group_of(*id)).collect();
         for id in &groups {
             self.groups.get_mut(*id).reset_backoff(now);
@@ -149,6 +148,7 @@ impl Queues {
         // `StoredQueue` does not say which key that is, so only the first retry checks for those
         // events.
         let table_wide_key = None;
+        // `id` is both the queue in which the events wait, and the one that their routes choose.
         let predecessor = self.predecessor_group(id, id, table_wide_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.

@@ -19,7 +19,8 @@ use crate::sink::kafka::topic::{LockedTopic, TopicState};
 use crate::sink::kafka::tracker::Gate;
 use crate::sink::kafka::usage::TopicUsage;
 
-/// How often a topic with a problem is looked up, and every topic while no broker answers.
+/// How often a topic with a problem is looked up. While no broker answers, this applies to every
+/// topic.
 pub(in crate::sink::kafka) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A new topic becomes known to all brokers within this time, so a missing one is not reported

@@ -51,6 +51,7 @@ async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(versio
     let binding_finding = "sink `tasks` 3 of 4 routing keys are bound to queues: kept, small, work";
     assert!(report.findings("ok").contains(&binding_finding.to_owned()), "{report:?}");
 
+    // This pattern also matches `payment.lost`.
     rabbit.bind(EXCHANGE, "kept", "payment.#");
     let report = check(&fixture.settings).await;
     assert_eq!(report.findings("error"), [] as [&str; 0]);
@@ -94,6 +95,7 @@ async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitV
     rabbit.create_exchange(EXCHANGE, "topic", json!({"alternate-exchange": "the/rest"}));
     rabbit.create_exchange("the/rest", "fanout", json!({}));
     rabbit.create_queue("rest", QueueKind::Classic, json!({}));
+    // The fixture's first route needs this queue.
     rabbit.create_queue("work", QueueKind::Classic, json!({}));
     rabbit.bind("the/rest", "rest", "");
 

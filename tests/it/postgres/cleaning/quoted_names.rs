@@ -58,5 +58,6 @@ async fn expired_rows_are_deleted_from_tables_whose_names_need_quoting(server: S
         (sql.value(count_remaining_rows).await.as_deref() == Some("0")).then_some(())
     })
     .await;
+    // The relay has deleted the rows. `pgoutbox clean` must cope with the names too.
     assert_eq!(clean(&settings, &["--dry-run"])["rows"], 0);
 }

@@ -135,6 +135,8 @@ async fn a_reset_row_is_polled_after_the_order_column_is_dropped(
     fixture
         .wait_for_sql("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')")
         .await;
+    // Reset event 2 once the backfilled event 4 is marked. When the later event 5 is marked too,
+    // the stream has passed the reset.
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM outbox WHERE status = 'PENDING')").await;
     fixture.run_sql("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
     fixture.insert_event(5).await;
@@ -219,6 +221,7 @@ async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> Scenario
     fixture
         .wait_for_sql("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')")
         .await;
+    // Before the reset, wait until event 4 and the streamed event 5 are marked.
     fixture.insert_event(5).await;
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM outbox WHERE status = 'PENDING')").await;
 
@@ -264,6 +267,7 @@ async fn init_on_a_terminal_offers_to_send_rows_with_another_status(
     std::fs::write(&file, fixture.settings.text()).unwrap();
     let path = file.path().display();
     let url = fixture.database.admin_url();
+    // The input `y` accepts the offer.
     let mut init = Relay::start_on_terminal(&format!("pgoutbox init -c {path} --url {url}"), "y\n");
     assert!(init.wait_exit().await.success(), "{}", init.log());
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3, 4]).await

@@ -19,6 +19,7 @@ scenarios!(
 async fn a_switch_to_polling_is_refused_while_the_slot_has_messages(
     mut fixture: Fixture,
 ) -> ScenarioResult {
+    // Only the streaming relay is configured to deliver logical messages.
     let polling = fixture.settings.clone().with("source.postgres.mode", "table");
     fixture.set_source_option("messages", json!([{"prefix": "outbox"}]));
     fixture.admin_command(&["init"]);
@@ -32,6 +33,7 @@ async fn a_switch_to_polling_is_refused_while_the_slot_has_messages(
     relay.signal("CONT");
     report.expect_finding_and_get_fix("error", &["undelivered logical messages"]);
 
+    // Once the message is delivered and confirmed, `check` allows the switch.
     expect_first_deliveries(&relay, &[1]).await?;
     fixture.database.wait_confirmed(wal_end).await;
     expect_equal(&check(&polling).await.findings("error").concat(), "")
@@ -41,12 +43,16 @@ async fn a_switch_to_polling_needs_the_publication(mut fixture: Fixture) -> Scen
     fixture.admin_command(&["init"]);
     let mut relay = fixture.start_relay().await;
     fixture.set_source_option("mode", "table");
+    // The slot must be drained before the switch, which is impossible without its publication.
+    // A reload that names a missing publication is therefore refused.
     let cause = ["must be drained", "does not exist"];
     relay.reload(&fixture.settings.clone().with("source.postgres.publication", "missing"));
     relay.wait_for_log(&cause).await;
     assert!(relay.terminate().await.success());
     fixture.wait_for_sql("SELECT bool_and(NOT active) FROM pg_replication_slots").await;
 
+    // `check` reports the same for a dropped publication. After the last command of its fix, the
+    // relay must start and deliver the event.
     fixture.run_sql("DROP PUBLICATION $name").await;
     fixture.insert_event(1).await;
     let fix = check(&fixture.settings).await.expect_finding_and_get_fix("error", &cause);
@@ -72,6 +78,7 @@ async fn a_staging_copy_on_the_same_server_leaves_production_alone(
     fixture.run_sql("CREATE DATABASE staging").await;
     run_to_end(postgres_client("pg_dump").args(["-d", &cluster.url(&name), "-f"]).arg(dump.path()));
     run_to_end(postgres_client("psql").args(["-Xqd", &admin_url, "-f"]).arg(dump.path()));
+    // From here on, the fixture works on the copy. The role's password is `relay`.
     fixture.sql = cluster.connect("staging").await;
     fixture.set_source_option("url", cluster.url_for_role(&name, "relay", "staging"));
 
@@ -90,6 +97,7 @@ async fn a_staging_copy_on_the_same_server_leaves_production_alone(
         let command = without_comment.replace("orders", &name).replace("ADMIN", &admin_url);
         Relay::run_command_line(&fixture.settings, &command);
     }
+    // The copy has discarded production's events 1 and 2, which production must still deliver.
     assert!(fixture.sql.rows("TABLE pgoutbox.scheduled_outbox").await.is_empty());
     fixture.insert_event(3).await;
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await?;
@@ -102,6 +110,7 @@ async fn a_column_hold_is_reported_once(mut fixture: Fixture) -> ScenarioResult 
     fixture.set_source_option("tables", json!([{"table": "public.outbox", "schedule": true}]));
     fixture.admin_command(&["init"]);
     fixture.insert_event(1).await;
+    // This requests a backfill of all rows.
     fixture.admin_command(&["recover", "--all"]);
     fixture.run_sql("ALTER TABLE outbox DROP aggregate_id").await;
 

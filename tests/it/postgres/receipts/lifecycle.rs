@@ -30,6 +30,7 @@ async fn a_period_without_receipts_raises_no_alarm(server: Server) {
     // receipt.
     assert_eq!(outbox.command_json("audit")["compared"], 1);
     assert_eq!([1, 2, 3].map(|id| outbox.traced_state(id)), ["delivered", "unknown", "delivered"]);
+    // Retention deletes all rows, including row 2, which has no receipt.
     outbox.clean_until_remaining_ids("").await;
 
     // `drop` must report that it removes the relay's receipts, and must leave no schema `pgoutbox`

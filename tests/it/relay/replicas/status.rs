@@ -59,6 +59,7 @@ async fn the_list_of_instances_follows_stops_crashes_and_takeovers(server: Serve
     first.relay.kill();
     wait_until_active_and_alone(&mut second).await;
 
+    // A standby that stops cleanly must disappear from the list too.
     let mut third = second.start_standby(&fixture.settings).await;
     assert!(third.relay.terminate().await.success());
     wait_until_active_and_alone(&mut second).await;
@@ -81,6 +82,7 @@ async fn the_console_of_a_standby_lists_the_instances_and_skips_a_parked_event()
 
     browser.click("#parked [data-key^=skip]").await;
     browser.wait_for("#question", &[&fixture.database.event_id(1).await, "will not be sent"]).await;
+    // The dialog asks for the reason of the skip.
     browser.type_text("sent by hand").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#parked", &["Nothing is parked"]).await;

@@ -45,6 +45,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let healthcheck_exit_code = async || Relay::start_in_shell(&check).wait_exit().await.code();
     assert_eq!(healthcheck_exit_code().await, Some(1));
 
+    // The container runs the image's entrypoint, with the service's `command` as its arguments.
     let dockerfile = read_repo_file("Dockerfile");
     let entrypoint = dockerfile.lines().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
     let entrypoint: Value = serde_json::from_str(entrypoint).unwrap();

@@ -152,6 +152,7 @@ impl Fixture {
 /// Starts a private broker. The connectors' topic names have no per-test prefix, so other tests
 /// cannot share it.
 async fn start_kafka() -> PrivateKafka {
+    // The records' partitions are compared too, so each topic gets several.
     let properties = [("auto.create.topics.enable", "true"), ("num.partitions", "6")];
     let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
     PrivateKafka::start(&KafkaOptions { properties, ..Default::default() }).await

@@ -23,6 +23,7 @@ async fn the_halt_alert_names_the_event_and_the_fix(server: Server) {
     let database = create_outbox_database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
+    // Use the default rule for the metric `halted`, without overriding any of its options.
     let settings = watcher
         .configure_alerts(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
     Relay::init(&settings, &database.admin_url());
@@ -40,7 +41,7 @@ async fn the_halt_alert_names_the_event_and_the_fix(server: Server) {
     let alert = watcher.wait_for_alert("PgoutboxHalted", &[id, &topic, "MSG_SIZE_TOO_LARGE"]).await;
     assert_eq!(alert["labels"]["severity"], "critical");
     assert!(annotation(&alert, "fix").contains(id), "{alert}");
-    assert!(!alert.to_string().contains("secretsecret"), "a payload: {alert}");
+    assert!(!alert.to_string().contains("secretsecret"), "the payload leaked: {alert}");
     let line = relay.wait_for_log(&["ERROR", "PgoutboxHalted", id]).await;
     assert!(line.contains("alert firing"), "{line}");
     let firing = relay.metric("pgoutbox_alert_firing", &[r#"alert="PgoutboxHalted""#]).await;

@@ -34,9 +34,9 @@ pub struct MigrationNote {
 
 impl ColumnResolver {
     /// Fails if one of `rows`, which were read from the table, must wait because of a
-    /// [`Replacement`]. The failure's fix names every such column, so that it releases all the
-    /// rows. The rows were committed after the transaction ID `caught_up_xid`, so an earlier drop
-    /// has not lost their values.
+    /// [`Replacement`]. The failure's fix names every such column, so that applying it releases all
+    /// the rows. The rows were committed after the transaction ID `caught_up_xid`, so dropping a
+    /// column before that ID cannot have lost their values.
     pub fn check_table_rows<'a>(
         &self,
         rows: impl Iterator<Item = &'a Tuple> + Clone,
@@ -67,6 +67,7 @@ impl ColumnResolver {
     /// entry.
     pub fn event_columns(&self) -> Vec<EventColumn> {
         let row = self.current_row();
+        // Pair each configured name that affects events with the index of its column, if any.
         let bound = self.used.iter().filter(|used| used.purpose.affects_events());
         let bound: Vec<_> = bound.map(|used| (used, self.find(&row, used))).collect();
 
@@ -139,7 +140,7 @@ impl ColumnResolver {
             displaced.iter().map(|old| row.index_of_number(*old)).collect();
         let old_indexes = old_indexes.unwrap_or_default();
         // Find when values may have been lost. `old_indexes` is empty if any of the old columns was
-        // dropped, which counts from the migration's latest step.
+        // dropped. The loss is then dated to the migration's latest step, `completed_at`.
         let lost_at = if old_indexes.is_empty() {
             Some(completed_at)
         } else {
