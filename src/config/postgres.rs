@@ -73,7 +73,8 @@ pub struct PostgresConfig {
     pub recovers_lost_slot: bool,
     /// The outbox tables that are listed by their exact names.
     pub tables: Vec<TableConfig>,
-    /// The entries of `tables` that have wildcards. Only the server knows which tables match them.
+    /// The entries of the setting `tables` that have wildcards. Only the server knows which tables
+    /// match them.
     pub patterns: Vec<TablePattern>,
     /// The prefixes of the logical messages that are events, with their settings.
     pub messages: Vec<LogicalConfig>,
@@ -102,8 +103,9 @@ pub struct PostgresConfig {
     pub routes: Arc<[RouteConfig]>,
     /// How a trial or `pgoutbox tail` reads the source. It is `None` for an ordinary relay.
     pub trial: Option<TrialSource>,
-    /// The configured `slot` of a reader that does not use it, such as `pgoutbox tail`. The reader
-    /// still needs the column history that is stored under that name.
+    /// The configured slot name, if `slot` was cleared for a command such as `pgoutbox tail`, which
+    /// reads without the relay's slot. That command still needs the column history that is stored
+    /// under that name.
     pub observed_slot: Option<String>,
 }
 

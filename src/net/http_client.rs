@@ -30,9 +30,9 @@ pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
 pub use transport::proxy_for;
 
-/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects,
-/// and are retried after a status that [`is_temporary`]. A response with an error status is still
-/// returned as `Ok`.
+/// A server, and how to log in to it. Requests use the environment's proxy, follow the redirects
+/// that the module `redirect` allows, and are retried after a status that [`is_temporary`]. A
+/// response with an error status is still returned as `Ok`.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
     /// `http://host:port/path?query` or `https://…`.

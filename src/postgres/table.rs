@@ -23,7 +23,7 @@
 //! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
 //! | [`ServerRun`] | Detects a restart or failover of the server |
 //! | [`Digests`] | Holds hashes that identify events, whether they were read from the WAL or from a table |
-//! | [`precedes_rewrite`] | Builds the SQL that tells the rows that a table rewrite has copied from new writes |
+//! | [`precedes_rewrite`] | Builds the SQL that distinguishes new writes from the rows that a table rewrite has copied |
 //! | [`output_text`] | Builds the SQL for a column's text as pgoutput sends it |
 //! | [`mark_grant_sql`] | Builds the `GRANT` that the relay needs to mark rows |
 
@@ -136,8 +136,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Fails if events cannot be built from the table's columns, or if its rows cannot be assigned
-    /// to shards.
+    /// Fails if the table has a column hold or lacks a column for a required role, or if its rows
+    /// cannot be assigned to shards.
     pub fn check_shape(&self) -> Result<(), Failure> {
         if let Some(hold) = &self.shape.bindings.hold {
             return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
@@ -278,7 +278,7 @@ impl Table {
     }
 
     /// Like [`Self::select_fix`], but also lets `role` update the status column, if the table is
-    /// polled by one.
+    /// polled by one and the connected database role lacks the privileges to read it.
     pub fn polling_fix(&self, role: &str) -> String {
         let select_fix = self.select_fix(role);
         match self.polling_status_column() {

@@ -15,8 +15,8 @@
 //! counter that each new session raises, to fence the previous owner of the stream.
 //!
 //! Nothing here decides who owns the stream. A missing or outdated entry can only make a report
-//! less accurate, or briefly delay a takeover, because an instance
-//! [yields](InstanceChannel::must_yield) the stream to a better one.
+//! less accurate, or briefly delay a takeover. That delay arises if the entry makes an instance
+//! [yield](InstanceChannel::must_yield) the stream to one that seems better.
 
 mod fitness;
 mod roster;
@@ -66,7 +66,8 @@ pub enum StreamRole {
 }
 
 impl InstanceChannel {
-    /// Returns this instance's entry, without the process and the epoch, which the backend adds.
+    /// Returns this instance's entry, without its fields `process` and `epoch`, which the backend
+    /// adds.
     pub fn own_entry(&self) -> InstanceEntry {
         let description = self.description.borrow().clone();
         let history = self.test_history();

@@ -72,8 +72,8 @@ impl JsonSchema {
             0
         };
         let budget = StepBudget::new(steps(VERDICT_STEPS), steps_per_name_byte);
-        // If a name reaches that backtrack limit, the crate accepts the payload only if it is valid
-        // both with and without a match.
+        // If matching a member's name reaches `MAX_BACKTRACKS_PER_NAME`, the crate accepts the
+        // payload only if it is valid whether or not that name matches the pattern.
         let is_valid = self.validator.is_valid(budget.meter(&value));
         if budget.is_exceeded() {
             return Err(Violation::inconclusive(steps(VERDICT_STEPS)));

@@ -12,8 +12,8 @@ use crate::primitives::failure::Failure;
 const ERROR_CONTEXT: &str = "checking for undelivered rows in renamed tables";
 
 /// Returns the reason to keep waiting if a table that had a configured name may have undelivered
-/// rows. Fails if the relay will not read those rows.
-/// Call this after checking the configured tables.
+/// rows. Fails if the relay will not read those rows. Call this after checking the configured
+/// tables, because it also detects that one of them was renamed during that check.
 pub(super) async fn check(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -21,6 +21,7 @@ pub(super) async fn check(
 ) -> Result<Option<String>, Failure> {
     for table in catalog.unconfigured.values() {
         let Some(entry) = state.entry(table.oid) else { continue };
+        // `entry.name` is the name in the stored state, and `table.name` is the current one.
         let had_configured_name =
             source.table_config(&entry.name.schema, &entry.name.table).is_some();
         let is_read_through_parent =
@@ -53,8 +54,8 @@ pub(super) async fn check(
         }
     }
 
-    // The checks refer to tables by name, so after a concurrent migration they may have read a new,
-    // empty table.
+    // The queries for undelivered rows, here and in the caller, refer to tables by name. After a
+    // concurrent migration, they may therefore have read a new, empty table.
     let was_renamed = has_outdated_name(session, catalog).await?;
     Ok(was_renamed.then(|| "a table was renamed during the check".to_owned()))
 }

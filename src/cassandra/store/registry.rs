@@ -123,6 +123,7 @@ impl Registry {
         topic: &str,
         start: &TopicStart,
     ) -> Result<(), Failure> {
+        // Expecting `None` writes the row only if it is missing.
         let expected_start = None;
         self.partition
             .compare_and_set(TOPIC_KIND, &group.topic_key(topic), expected_start, start)

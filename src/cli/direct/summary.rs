@@ -39,8 +39,8 @@ impl DiscoveredSetup {
                 self.table
             ));
         }
-        // The caller prints a label of 8 columns before the first line, so indent the others to
-        // match.
+        // The caller prints a label that is 8 characters wide before the first line, so indent the
+        // others to match.
         lines.join(&format!("\n{:8} ", ""))
     }
 

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::primitives::unit::{counted, show_seconds};
 
-/// The rate is averaged over this many samples. A sample is taken only when more rows have been
-/// sent.
+/// The rate is averaged over this many of the monitor's samples. Only those count in which the
+/// number of sent rows has grown.
 const MAX_RATE_SAMPLES: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -37,8 +37,8 @@ pub(super) struct BackfillMeter {
 }
 
 impl BackfillMeter {
-    /// Takes the tables whose backfill is `running`, by OID. Returns the overall progress, or
-    /// `None` without a backfill.
+    /// Records the progress of the tables whose backfill is `running`, which is keyed by OID.
+    /// Returns the overall progress, or `None` without a backfill.
     ///
     /// With `awaits_slot`, the relay is catching up by polling before it creates its slot. The
     /// backfill then counts as running even after its last table has finished.

@@ -58,10 +58,10 @@ impl Socket {
 
     /// Limits the TCP [receive buffer](receive_buffer) to what this round-trip time needs.
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
-        // A Unix socket has no segments and no window.
+        // A Unix socket has no TCP segments and no receive window.
         let Ok(segment_bytes) = self.stream.tcp_mss() else { return };
-        // A small window needs small segments: if only a few fit into it, the server can stall
-        // while it waits for room for a whole one.
+        // A small receive window needs small segments: if only a few fit into it, the server can
+        // stall while it waits for room for a whole one.
         let has_small_segments = segment_bytes <= MAX_SEGMENT_BYTES;
         let bytes = if has_small_segments {
             receive_buffer::size_for(round_trip)
@@ -70,6 +70,8 @@ impl Socket {
         };
         self.buffer_bytes = Some(bytes);
         debug!(?round_trip, buffer = bytes, "measured the replication connection");
+        // For a nearby server, the pacer may pause until the receive window is full, so that the
+        // server coalesces its messages into fewer packets.
         if has_small_segments && round_trip <= MAX_NEARBY_ROUND_TRIP {
             self.pacer.enable_window_filling(round_trip);
         }
@@ -89,6 +91,7 @@ impl Socket {
     /// is the only way to notice a closed connection while the relay is not reading.
     pub(super) fn is_closed(&self) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.stream, PEER_CLOSED)];
+        // The timeout of zero makes `poll` return at once.
         poll(&mut polled, Some(&Timespec::default()))?;
         let closed = PEER_CLOSED | PollFlags::HUP | PollFlags::ERR;
         Ok(polled.iter().any(|it| it.revents().intersects(closed)))

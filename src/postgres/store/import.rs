@@ -5,9 +5,9 @@
 //! sees the processed rows. Every table for which the old state leaves a doubt is pinned, so that
 //! no row is skipped.
 //!
-//! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has
-//!   changed, the slot may have omitted rows. Format 1 stored it as `<table OID>/<publication
-//!   OID>/…`, with a final `?` if rows may have been omitted.
+//! If a table's [fingerprint](Table::fingerprint) has changed, the slot may have omitted rows.
+//! Format 1 stored the fingerprint as `<table OID>/<publication OID>/…`, with a final `?` if rows
+//! may have been omitted.
 
 use std::collections::BTreeMap;
 
@@ -193,8 +193,8 @@ impl RelayRow {
     }
 
     /// Converts a stored snapshot to a [`Progress`]. Polling did not read rows with a NULL `xid`,
-    /// so for a polling relay, the horizon is lowered to where polling began. Such rows would
-    /// otherwise count as processed because of their `xmin`.
+    /// so for a polling relay, the progress horizon is lowered to where polling began. Such rows
+    /// would otherwise count as processed because of their `xmin`.
     fn progress(&self, snapshot: PgSnapshot) -> Progress {
         let progress = Progress::from_snapshot(snapshot);
         let Some(polled) = &self.polled else { return progress };
@@ -316,7 +316,8 @@ impl RelayRow {
         let selections: Vec<_> = requested_rows.into_iter().chain(unread_rows).collect();
 
         let is_behind = table_snapshot.is_some() || backfill.is_some() || !selections.is_empty();
-        // A requested backfill starts even if it cannot preserve the order of events.
+        // With `Repair::Requested`, the backfill starts even if it cannot preserve the order of
+        // events.
         let pin = Pin {
             selections,
             ..Pin::new(Repair::Requested, "an earlier release had not finished reading it")

@@ -1,9 +1,9 @@
 //! Inspects a Kafka cluster for `pgoutbox check`: whether its brokers can be reached at their
 //! advertised addresses, and how its topics are configured. It never creates a topic.
 //!
-//! A client asks any broker who leads a partition, and connects to the address that the leader
-//! advertises. If that address is meant for other clients, such as a container name or an internal
-//! network, the bootstrap servers answer but no event arrives.
+//! A client asks an arbitrary broker for the leader of a partition, and connects to the address
+//! that the leader advertises. If that address is meant for other clients, such as a container name
+//! or an internal network, the bootstrap servers answer but no event arrives.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -58,8 +58,8 @@ pub struct Cluster {
     /// The requested topics that the relay is not authorized to describe, whether or not they
     /// exist.
     pub forbidden: Vec<String>,
-    /// Whether the brokers report `auto.create.topics.enable`. This is checked only if a topic is
-    /// missing.
+    /// Whether a broker reports that `auto.create.topics.enable` is true. This is checked only if a
+    /// topic is missing.
     pub auto_creates_topics: bool,
     /// The sink's `create_topics` setting, with which the relay itself would create the missing
     /// topics.

@@ -201,8 +201,8 @@ impl Replacer<'_> {
             }
         }
 
-        // Remember which timestamps these topics accept, so that the sink can reject other such
-        // events without sending them.
+        // For each topic that has rejected a timestamp, remember which timestamps it accepts, so
+        // that the sink can reject events outside that range without sending them.
         let timestamp_culprits =
             diagnosis.culprits.iter().filter(|culprit| culprit.code == Code::InvalidTimestamp);
         let topic_indexes: BTreeSet<_> = timestamp_culprits.map(FailedDelivery::topic).collect();

@@ -75,8 +75,8 @@ impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
     // JetStream remembers a deduplication ID only for a limited time. If `pgoutbox recover` sent
-    // rows again under their old IDs, it would store a key's old events again, but discard the
-    // recent ones as duplicates.
+    // rows again under their old IDs, JetStream would store a key's old events again, but discard
+    // the recent ones as duplicates.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
     fn concurrency(&self) -> usize {

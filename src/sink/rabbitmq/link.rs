@@ -30,8 +30,8 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the server to confirm `connection.close`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection is replaced once fewer channel numbers than this remain. The rest serve the
-/// operations in progress.
+/// A connection is replaced once fewer channel numbers than this remain. Those remaining numbers
+/// are for the operations that are still in progress.
 const RESERVED_CHANNELS: u32 = 8;
 
 /// The AMQP reply code for a normal close.
@@ -167,7 +167,7 @@ impl BrokerConnection {
             // A name that is too long for AMQP cannot be checked. Its events are rejected when they
             // are sent.
             let Ok(name) = ShortString::try_new(exchange) else { continue };
-            // The default exchange may not be declared.
+            // The broker forbids declaring the default exchange.
             if name.is_empty() {
                 continue;
             }

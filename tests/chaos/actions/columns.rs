@@ -104,7 +104,8 @@ pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     // to all of them. Also skip a table whose column has already been replaced.
     let suits = |table: &Table| !table.is_tenant() && table.former_columns.is_none();
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
-    // In a walk with logical messages, the column is optional, so dropping it holds nothing.
+    // In a walk with logical messages, the column is optional, so dropping it causes no column
+    // hold.
     if walk.options.old_binary.is_some() || walk.scenario.messages {
         return Ok(false);
     }
@@ -116,6 +117,7 @@ pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     kill_half_of_the_time(walk, relay);
     walk.write_to(Some(table), Kind::Plain, EVENTS_PER_SIDE)?;
+    // The type does not change. The second clause only copies the values into the new column.
     let clauses = ["ADD new_trace text", "ALTER new_trace TYPE text USING trace", "DROP trace"];
     if !walk.migrate(table, &clauses)? {
         walk.start_missing_instances(relay)?;

@@ -57,6 +57,7 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
         "resend --since 2h --until 40m",
         &["retention has deleted"],
     );
+    // The Cassandra backend cannot select events by their type.
     assert_fails_with(&fixture.settings, "resend --type x", &["`--type` needs PostgreSQL"]);
 }
 
@@ -64,6 +65,7 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
 async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
     let mut fixture = Fixture::without_group().await;
     fixture.topics.create("rebuild", 1, 1, &[("cleanup.policy", "compact")]).await;
+    // Event 0 is ten minutes old, and the other 299 are five minutes old.
     let first = fixture.keyspace.insert(OutboxRow::aged(0, 0, 600)).await;
     for n in 1..300 {
         fixture.keyspace.insert(OutboxRow::aged(n, 0, 300)).await;
@@ -97,8 +99,8 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
     let records = fixture.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
     assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), Vec::from_iter(0..300));
 
-    // Cancel a slow resend after its first record, which follows 300 original and 301 resent
-    // records.
+    // Cancel a slow resend after its first record. That is record 602, after the 300 original
+    // records, the one from `--only` and the 300 redirected ones.
     run_successfully(&fixture.settings, "resend --all --rate 1 --no-wait");
     fixture.reader.read_count(602);
     // A plain cancellation still finishes the keys that were started, and says that their events

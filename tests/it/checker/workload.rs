@@ -66,7 +66,7 @@ impl Default for Workload {
 
 /// How long paced writers keep their pace before they slow down. A test that lasts longer is
 /// usually waiting for a server on a busy machine. At the full pace, the writers would build up a
-/// backlog that the relay could hardly clear there.
+/// backlog that the relay could hardly clear on such a machine.
 const FULL_PACE_TIME: Duration = Duration::from_secs(30);
 
 /// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].

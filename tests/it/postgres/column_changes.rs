@@ -12,8 +12,8 @@
 //! | `unfilled` | Tests rows in which nobody has filled the column that replaces the key |
 
 /// Registers each `async fn name(fixture: Fixture)` as the tests `name::wal` and `name::polling`.
-/// Each test calls the function twice: the relay first runs through the migrations, and is then
-/// down during them.
+/// Each test calls the function twice: first with a relay that keeps running during the migrations,
+/// and then with one that is down during them.
 macro_rules! in_each_mode {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {

@@ -96,8 +96,8 @@ async fn merged_requests_need_only_one_producer_for_a_distant_broker() {
     let (merging_outbox, merging) = start_relay(true).await;
     let (unmerged_outbox, unmerged) = start_relay(false).await;
 
-    // Both relays get the same traffic. The one that does not merge shows that it has lasted long
-    // enough for a pool to grow.
+    // Both relays get the same traffic. Once the pool of the relay that does not merge has grown,
+    // the traffic has lasted long enough for a resize.
     let mut written = 0;
     wait_until("the pool without merged requests has grown", async || {
         for outbox in [&merging_outbox, &unmerged_outbox] {
@@ -184,7 +184,7 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     write_until(&outbox, &mut written, "each size", || resize_count(&relay) >= wanted_resizes)
         .await;
     outbox.wait_settled_with_parked([]).await;
-    assert_eq!(delivered_numbers(&topics).len(), written as usize, "a resize repeats nothing");
+    assert_eq!(delivered_numbers(&topics).len(), written as usize, "lost or repeated events");
 
     // Kill the relay twice, each time just after a resize.
     for _ in 0..2 {

@@ -121,7 +121,8 @@ impl Guard {
         }
     }
 
-    /// Passes on a request for a check, unless one is in progress.
+    /// Passes a requested check on to the tracker, unless the guard is disconnected or a check is
+    /// in progress.
     pub fn forward_check_request(&mut self, world: &World<'_>) {
         if self.is_connected
             && self.effects.query.is_none()
@@ -183,6 +184,7 @@ impl Guard {
 
     /// Makes the tracker begin its final check, at the end of a session.
     pub fn close(&mut self, world: &World<'_>) {
+        // The production guard opens a new connection for this check.
         self.is_connected = true;
         self.step(world, Input::Close);
     }

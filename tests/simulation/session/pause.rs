@@ -36,6 +36,7 @@ impl Session<'_, '_> {
         let is_drained = self.core.are_paused_sinks_drained();
         for broker in Broker::ALL {
             let mut client = self.clients[broker as usize].0.lock();
+            // Taking the flag resets it for the next step, also for a sink that is not paused.
             let was_offered_event = std::mem::take(&mut client.was_offered_event);
             if self.world.is_paused[broker as usize] {
                 ensure!(Pause, !was_offered_event, "{broker:?} got an event while paused");

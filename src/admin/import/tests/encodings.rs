@@ -9,7 +9,8 @@ use super::*;
 use crate::schema::{Framing, IdType};
 
 /// Imports the basic connector with these additional options, and loads the result with dummy
-/// environment variables.
+/// environment variables. Each has the value `a:1`, which is also valid as a broker's address.
+/// pgoutbox's own variables, such as `PGOUTBOX_SHARD`, stay unset.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     let imported = import_text(&connector_json(options), NO_FILE).unwrap();
     let config = Config::parse(&imported.yaml, NO_CONFIG_FILE, &|name| {

@@ -2,8 +2,9 @@
 //! relay is the one whose configuration runs the cleaning.
 //!
 //! A row with an [other status](OtherStatus) may have been passed over without being sent. It must
-//! be kept even if it is later *reset* to `unsent`, because the slot delivers only inserts. A
-//! relay's [*leftovers*](crate::postgres::table::Leftovers) are its stored record of such rows.
+//! be kept even if it is later *reset* to the configured `unsent` value, because the slot delivers
+//! only inserts. A relay's [*leftovers*](crate::postgres::table::Leftovers) are its stored record
+//! of such rows.
 
 use std::sync::Arc;
 
@@ -239,10 +240,10 @@ fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Opti
         return state.lacks_leftovers(table).then(|| status_column.is_unmarked_sql());
     }
 
-    // The own relay may have no `unsent` and `sent` values configured, so that
-    // `TableReader::other_status` finds nothing. The rows that another relay has passed over
-    // must still be kept, so its leftovers are used. A relay that polls by the status column does
-    // not need that, because it finds a reset row by its status.
+    // If the own relay has no `unsent` and `sent` values configured, `TableReader::other_status`
+    // finds nothing. The rows that another relay has passed over must still be kept, and the
+    // other relay's leftovers identify them. A relay that polls by the status column does not need
+    // that, because it finds a reset row by its status.
     let entry = state.entry(table.oid)?;
     let polls_by_status = entry.mark.is_some();
     if polls_by_status || OtherStatus::of(table).is_some() {

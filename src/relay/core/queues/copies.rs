@@ -16,8 +16,8 @@ use crate::outbox::Place;
 #[derive(Debug)]
 pub(super) struct StoredCopy {
     place: Place,
-    /// The row no longer shows why or where the event waits, so an operator's next request
-    /// rewrites it.
+    /// Whether the row no longer shows why or where the event waits. An operator's next request
+    /// then rewrites the row.
     is_outdated: bool,
 }
 

@@ -54,9 +54,9 @@ impl Queues {
         }
         let Some(key) = self.keys.get(&id) else { return false };
 
-        // Suppose that this is event 1 of its key, that event 2 is unrouted, and that event 3 waits
-        // in this queue behind event 2. The key is blocked, but only from event 2 on, so
-        // event 1 may stay.
+        // Suppose that the event at `place` is event 1 of its key, that event 2 is unrouted, and
+        // that event 3 waits in this queue behind event 2. The key is blocked, but only from event
+        // 2 on, so event 1 may stay.
         if let Some(unrouted) = self.first_unrouted_place(id)
             && place < unrouted
             && self.first_place(id).is_some_and(|first| unrouted < first)
@@ -65,9 +65,9 @@ impl Queues {
         }
 
         // Otherwise, an event of a blocked key is recalled, with one exception. If the key is
-        // retrying a page with newer events, those are queued behind this event in the
-        // lane, which is the right order. This event is then recalled only if an even older event
-        // of its key is still stored or held.
+        // retrying a page with newer events, those are queued behind this event in the lane, which
+        // is the right order. This event is then recalled only if an even older event of its key is
+        // still stored or held.
         if !self.precedes_page(id, place) {
             return true;
         }

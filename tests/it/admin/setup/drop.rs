@@ -78,6 +78,7 @@ async fn drop_removes_what_init_created_and_is_idempotent(server: Server) {
     assert_eq!(relay_objects(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
 
+    // A second `drop` only lists what is kept, and the relay can then be set up again.
     assert_eq!(run_drop_ok(&database, &settings, &[]).await, format!("nothing to drop\n{kept}"));
     init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
@@ -129,6 +130,8 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     assert_eq!(relay_objects(&database).await, [""; 0]);
 }
 
+/// With `--idle`, a dry run accepts a running relay, but fails if an event is written during the
+/// given period or is still undelivered.
 async fn an_idle_check_accepts_a_running_relay_only_without_new_events(server: Server) {
     let database = Database::create(server, "idle").await;
     let settings = stdout_settings(&database);
@@ -297,7 +300,8 @@ async fn the_advice_after_a_dropped_publication_delivers_the_rows(server: Server
 
     let refusal = run_drop(&database, &settings, &[]).await;
     let (_, fix) = refusal.stderr.split_once("fix:").unwrap();
-    // The third command would discard the rows instead.
+    // The fix's first two commands recreate the publication and request a backfill. The third would
+    // discard the rows instead.
     for command in &code_spans(fix)[..2] {
         Relay::run_command_line(&settings, &command.replace("ADMIN", &database.admin_url()));
     }

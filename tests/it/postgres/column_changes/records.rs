@@ -33,9 +33,9 @@ impl Deliveries {
     }
 }
 
-/// Returns the record of the event with this ID. All its columns have different values, so that no
-/// mix-up goes unnoticed. The fixture's route fills the headers `area` and `gate` from the columns
-/// `region` and `channel`.
+/// Returns the record of the event with this ID. The columns of the event's row all have different
+/// values, so that no mix-up goes unnoticed. The fixture's route fills the headers `area` and
+/// `gate` from the columns `region` and `channel`.
 pub(super) fn expected_record(id: u32, key: &str) -> Value {
     let event_type = format!("happened-{id}");
     json!({

@@ -69,8 +69,8 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
         );
     }
 
-    // Trust the wrong CA: first one with another name, and then one with the right name but another
-    // key.
+    // Trust the wrong CA. The server's CA is named `ours`, so the first has another name, and the
+    // second has the right name but another key.
     for authority in ["theirs", "ours"] {
         let wrong_ca = Certificates::new(authority, HOST);
         let url = format!(
@@ -177,6 +177,7 @@ async fn a_client_certificate_authenticates_without_a_password(server: Server) {
     assert_eq!(tls_use_per_connection(database.sql()).await, [true; 3]);
     drop(relay);
 
+    // An encrypted key needs its password in `sslpassword`. A missing or wrong one is reported.
     let encrypted_key = certificates.encrypted_client_key("hush-hush");
     let url = format!("{url}&sslcert={certificate}&sslkey={}", encrypted_key.display());
     for (password, is_accepted) in

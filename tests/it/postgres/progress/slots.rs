@@ -4,9 +4,9 @@
 //! Before it polls, a relay *drains* its slot: it delivers the events that the slot still holds. A
 //! slot is *adopted* if it existed before `init`.
 //!
-//! `recover` requests a backfill. `--from` selects the rows that a snapshot does not see,
-//! `--without` excludes one event, and `--skip` instead records all existing rows as processed and
-//! discards the slot's backlog.
+//! `recover` requests a backfill. Its option `--from` selects the rows that a snapshot does not
+//! see, `--without` excludes one event, and `--skip` instead records all existing rows as processed
+//! and discards the slot's backlog.
 
 use serde_json::json;
 
@@ -47,9 +47,9 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
     fixture.insert_event(2).await;
     let mut relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
-    // This is asserted only now, so that a sabotaged run returns its expected `Err` above instead
-    // of panicking here.
-    assert!(!is_droppable);
+    // The result of `drop` is asserted only now, so that a sabotaged run returns its expected `Err`
+    // above instead of panicking.
+    assert!(!is_droppable, "`drop` accepted a relay with an unprocessed row");
 
     // The status keeps listing the replaced slot among the gaps, and asks the operator to
     // acknowledge it. `recover` does that.

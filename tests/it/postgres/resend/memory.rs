@@ -76,8 +76,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     }
 
     let peak = relay.peak_memory();
-    // The JSON in `resend` has the times at which the resend was requested and ended. The slot is
-    // named after the database.
+    // The JSON in the column `resend` has the times at which the resend was requested and ended.
+    // The slot is named after the database.
     let duration_query =
         "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
                 FROM pgoutbox.relay WHERE slot = current_database()";
@@ -88,8 +88,8 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
         summary.max_live_latency_ms,
         peak / 1024
     );
-    assert!(peak < MAX_MEMORY_BYTES, "{peak} bytes");
-    assert!(summary.resent_count >= events, "{} of {events}", summary.resent_count);
+    assert!(peak < MAX_MEMORY_BYTES, "the relay used {peak} bytes of memory");
+    assert!(summary.resent_count >= events, "resent only {} of {events}", summary.resent_count);
     for (key, (newest, last)) in summary.newest_and_last_by_key {
         assert_eq!(newest, last, "the last record of key {key} is not its newest event");
     }

@@ -53,7 +53,7 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     let topics: Vec<&Value> = events.iter().map(|event| &event["topic"]).collect();
     assert_eq!(topics, ["tenant_1.outbox", "tenant_2.outbox"]);
 
-    // Dropping a tenant does not stop the relay.
+    // Dropping a tenant does not stop the relay, which confirms the WAL beyond the drop.
     sql.run("DROP SCHEMA tenant_1 CASCADE").await;
     database.wait_confirmed(database.wal_end().await).await;
 

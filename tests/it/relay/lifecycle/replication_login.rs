@@ -25,8 +25,8 @@ async fn a_reload_is_refused_until_its_role_may_replicate(server: Server) {
     assert_reload_needs_printed_grant(&fixture, &relay).await;
 }
 
-/// The relay holds the only walsender, and rotates to a role that inherits all its privileges
-/// except `REPLICATION`.
+/// The relay holds the only walsender, and is reloaded with a new role, which inherits all
+/// privileges of the old one except `REPLICATION`.
 async fn a_reload_needs_no_spare_walsender(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_wal_senders", "1")]).await;
     let database = Database::create_on(&postgres.cluster(), "lastsender").await;
@@ -42,6 +42,7 @@ async fn a_reload_needs_no_spare_walsender(server: Server) {
     assert_reload_needs_printed_grant(&fixture, &relay).await;
 }
 
+/// Draining the slot needs a replication connection, which the pooler does not provide.
 async fn a_switch_to_polling_needs_a_direct_connection_until_the_slot_is_drained(server: Server) {
     let database = Database::create(server, "pooled").await;
     database.create_outbox().await;
@@ -57,6 +58,7 @@ async fn a_switch_to_polling_needs_a_direct_connection_until_the_slot_is_drained
     let pooled = direct.clone().with("source.postgres.url", &*database.relay_url_at(pooler.port()));
     let cause = ["must be drained", "requires a direct connection"];
 
+    // While the slot exists, a reload, `check` and a start all refuse to poll through the pooler.
     let mut relay = Relay::streaming(&streaming).await;
     relay.reload(&pooled);
     relay.wait_for_log(&cause).await;
@@ -67,10 +69,12 @@ async fn a_switch_to_polling_needs_a_direct_connection_until_the_slot_is_drained
     let report = check(&pooled).await;
     let fix = report.expect_finding_and_get_fix("error", &cause);
     assert!(fix.starts_with("connect directly"), "{fix}");
+    // `check` must not also warn that the slot is abandoned, because it still has to be drained.
     let warnings = report.findings("warning");
     assert!(!warnings.iter().any(|it| it.contains("belongs to this relay")), "{warnings:?}");
     Refusal::from_run(&pooled, &[]).await.assert_error(/* exit code */ 1, &cause);
 
+    // Over a direct connection, the relay drains and drops the slot. It then accepts the pooler.
     let relay = Relay::streaming(&direct).await;
     wait_until("the slot to be dropped", async || {
         database.confirmed().await.is_none().then_some(())

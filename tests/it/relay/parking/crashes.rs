@@ -84,6 +84,7 @@ async fn crashes_at_random_moments_lose_nothing(server: Server) {
         if round % 3 == 1 {
             fixture.stop_rejecting().await;
         }
+        // Kill the relay after a random number of further records.
         let seen = reader.read_to_end().len();
         let more = rand::rng().random_range(1..100);
         reader.read_count(seen + more);
@@ -143,6 +144,7 @@ async fn a_topic_is_given_a_partition_while_its_events_are_parked(server: Server
         fixture.settings.with_kafka_property("topic.metadata.refresh.interval.ms", "200");
     let load = fixture.start_workload().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
+    // Wait until some events have been delivered with the original three partitions.
     Reader::new(&fixture.topics).read_count(100);
 
     fixture.start_rejecting().await;
@@ -240,8 +242,8 @@ impl Fixture {
         workload.start(&self.database).await
     }
 
-    /// Makes the topics reject all payments and about a tenth of the orders, which exceed 650
-    /// bytes.
+    /// Makes the topics reject all payments, and the orders that exceed 650 bytes, which are about
+    /// a tenth.
     async fn start_rejecting(&self) {
         self.topics.configure("payment", &REJECT_ALL_EVENTS).await;
         self.topics.configure("order", &[("max.message.bytes", "650")]).await;
@@ -286,7 +288,7 @@ impl Fixture {
         let environment = [("PGOUTBOX_SABOTAGE", crash_point)];
         let status =
             Relay::start_with(&self.settings, /* arguments */ &[], &environment).wait_exit().await;
-        assert_eq!(status.code(), None, "it ended by itself: {status}");
+        assert_eq!(status.code(), None, "the relay exited instead of crashing: {status}");
     }
 
     /// Stops `load`, lets a final relay deliver all remaining events, and asserts that the checker
@@ -294,6 +296,8 @@ impl Fixture {
     async fn finish_and_check(&self, load: RunningWorkload) {
         self.stop_rejecting().await;
         let mut relay = Relay::streaming(&self.settings).await;
+        // The records are not needed. Reading them only delays the stop of the writers, which keep
+        // committing meanwhile beside the final relay.
         Reader::new(&self.topics).read_to_end();
         let history = load.stop().await;
 

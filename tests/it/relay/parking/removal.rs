@@ -17,7 +17,7 @@ async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
     // Both relays repeat event 1 after the crash, but only the correct one ends with the newest
     // event.
     assert_eq!(correct, ["1", "1", "2"]);
-    assert_eq!(broken, ["1", "2", "1"], "the test cannot see the fault");
+    assert_eq!(broken, ["1", "2", "1"], "the test did not detect the sabotage");
 }
 
 /// Parks event 1, delivers it while its parked row cannot be deleted, writes event 2, and kills and

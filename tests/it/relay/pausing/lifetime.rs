@@ -44,12 +44,14 @@ async fn a_pause_survives_kills_and_takeovers_while_kafka_continues(server: Serv
     first.kill();
     assert!(pause.wait_exit().await.success(), "{}", pause.whole_log());
 
+    // The invoice is parked for the paused sink, while the order reaches Kafka.
     database.insert("invoice", "a", 1).await;
     database.insert("order", "b", 2).await;
     database.wait_parked([1]).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(1);
 
+    // The pause also survives a second takeover.
     let mut third = Relay::start(&fixture.settings);
     third.wait_state("standby").await;
     second.kill();
@@ -76,7 +78,7 @@ async fn a_relay_starts_paused_and_ready_while_the_paused_broker_is_down(server:
     wait_received(&fixture.shipping, &[2]).await;
     fixture.database.wait_parked([1]).await;
 
-    // A rollout continues only once the new instance is ready.
+    // Both instances must report that they are ready, because a rolling update waits for that.
     let mut standby = Relay::start(&fixture.settings.clone().with_free_http_port());
     standby.wait_state("standby").await;
     for relay in [&active, &standby] {
@@ -98,6 +100,7 @@ async fn a_start_does_not_wait_for_paused_brokers_that_never_answer(server: Serv
     // The kernel accepts connections to this listener, and nobody reads them.
     let silent_broker = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent_broker.local_addr().unwrap();
+    // Each kind of sink comes with its settings, and the key that names a route's destination.
     let kinds = [
         ("kafka", json!({"brokers": [address]}), "topic"),
         ("rabbitmq", json!({"url": format!("amqp://{address}")}), "exchange"),
@@ -117,6 +120,7 @@ async fn a_start_does_not_wait_for_paused_brokers_that_never_answer(server: Serv
         }
     }
     fixture.configure("routes", routes);
+    // Pause every sink except `shipping`.
     fixture.run("pgoutbox pause");
     fixture.run("pgoutbox resume --sink shipping");
     fixture.database.insert("order", "a", 1).await;

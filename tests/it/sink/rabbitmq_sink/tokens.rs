@@ -42,6 +42,8 @@ async fn tokens_expire_under_traffic_without_failing_or_reordering_an_event() {
         program: "cat".to_owned(),
         arguments: vec![Secret::new(printed_file.to_str().unwrap())],
     };
+    // One scenario reads its token from `password_file`. The other gets it from a command, which
+    // prints `printed_file`.
     let file_source = PasswordSource::File(password_file.clone());
     tokio::join!(
         Box::pin(run_scenario(&broker, file_source, &password_file)),
@@ -81,6 +83,7 @@ async fn a_renewal_that_the_authentication_cache_ignores_causes_a_reconnect() {
     .await;
 
     database.insert("order", "a", 1).await;
+    // The event must be delivered, and not parked because of the expired token.
     let is_counted = |count: &serde_json::Value| count.as_u64() > Some(0);
     let status = relay
         .wait_status("an outcome", |it| {
@@ -115,18 +118,21 @@ async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file
         driver.blocked_code(None).is_some().then_some(())
     })
     .await;
+    // A new token, which outlasts the test, unblocks the sink.
     write_token(token_file, Duration::from_secs(3600));
     driver.run_until_settled().await;
     assert!(driver.returned.is_empty(), "{:?}", driver.returned);
     assert_delivered_in_order(&rabbit, driver.settled_count()).await;
 
-    // The sink reports a permission that the token really lacks, and retries without reconnecting.
+    // The token really lacks the permission to publish to `amq.topic`. The sink reports that, and
+    // retries without reconnecting.
     let reconnects = driver.metrics.reconnects.get();
     driver.push([event("amq.topic", "order", "forbidden", /* ordering key */ None, "")]);
     driver.run_until("repeated refusals", |driver| driver.returned_count("403") >= 10).await;
     let refused = driver.returned.iter().find(|returned| returned.code == "403").unwrap();
     assert!(refused.failure.known_fix().unwrap().contains("token's scopes"), "{refused:?}");
-    // On a starved machine, the connection may still have had one of the short tokens.
+    // On a starved machine, the connection may still have had one of the short-lived tokens, which
+    // causes one reconnect.
     assert!(driver.metrics.reconnects.get() <= reconnects + 1);
     driver.stop().await;
 }

@@ -16,6 +16,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
     let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a24");
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
+            // These timeouts are short, so that the alarm outlasts them.
             .with("source.postgres.wal_sender_timeout", "2s")
             .with("sinks.tasks.rabbitmq.heartbeat", "2s")
             .with("grace_period", "2s")
@@ -46,7 +47,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
         // timeouts, or twelve in a soak run.
         .check_during_status_updates(small_unless_soak(12, 48), async |walsender| {
             assert_eq!(walsender.pid, walsender_pid, "the replication connection was lost");
-            assert!(database.confirmed().await.unwrap() < end);
+            assert!(database.confirmed().await.unwrap() < end, "blocked events were confirmed");
         })
         .await;
 

@@ -55,7 +55,7 @@ async fn the_webhook_variant_delivers_an_event() {
         &section(&read_repo_file(PAGE), "With a webhook"),
         &[("8080", &port)],
     );
-    let [start_receiver, wait] = &*code_blocks(&variant, "sh") else {
+    let [start_receiver, await_delivery] = &*code_blocks(&variant, "sh") else {
         panic!("expected two commands")
     };
 
@@ -66,7 +66,7 @@ async fn the_webhook_variant_delivers_an_event() {
     // not to need this.
     steps[WRITE_CONFIGURATION_STEP] +=
         &format!("until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n");
-    steps[READ_EVENT_STEP].clone_from(wait);
+    steps[READ_EVENT_STEP].clone_from(await_delivery);
 
     let output = run(&steps).await;
     assert!(output.contains(&code_blocks(&variant, "text")[0]), "{output}");
@@ -82,7 +82,7 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     let values = [
         ("localhost:5672", broker.as_str()),
         ("http://localhost:15672", management.trim_end_matches('/')),
-        // `%2f` is the default virtual host.
+        // The page uses the default virtual host, `%2f`, but the test has one of its own.
         ("%2f", rabbit.name()),
     ];
     let variant = replace_example_values(&section(&read_repo_file(PAGE), "With RabbitMQ"), &values);

@@ -11,7 +11,7 @@ use crate::support::{Database, Reader, Relay, Server, Topics, deduplicated_texts
 const VERSION_0_6_0: Release = Release("3f6b1437");
 
 /// Each case has the options of `run`, in which `NAME` stands for the database name, and the
-/// columns to add to the outbox. The first streams the WAL, the second polls by `xid`, and the
+/// columns to add to the outbox. The first case streams the WAL, the second polls by `xid`, and the
 /// third polls by a status column.
 const CASES: [(&str, &str); 3] = [
     ("--slot NAME", "seq bigserial"),
