@@ -170,6 +170,7 @@ async fn measure_expired_history(report: &mut Report) {
     let mut rows = Vec::from_iter(
         (0..ROWS).map(|n| OutboxRow::at(n, n, start + Duration::from_millis(6) * n)),
     );
+    // `insert_expired` batches only adjacent rows of the same Cassandra partition.
     rows.sort_by_key(|row| row.partition);
     keyspace.insert_expired(&rows).await;
     // Store an offset for each of the four partitions.
@@ -204,8 +205,8 @@ async fn measure_expired_history(report: &mut Report) {
 }
 
 /// Runs the bare reader, and returns its duration in seconds. `buckets` has the name and partition
-/// of each bucket. It reads them in prefetched pages and produces the same records as the relay,
-/// but neither merges partitions nor stores offsets.
+/// of each bucket. The reader reads them in prefetched pages and produces the same records as the
+/// relay, but neither merges partitions nor stores offsets.
 async fn time_bare_reader(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
     let topics = Topics::new(&kafka_brokers(), "bare");
     topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, /* topic_settings */ &[]).await;

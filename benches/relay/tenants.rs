@@ -89,6 +89,7 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     // The relay's role is named after the database.
     let role = database.name();
     Relay::init(&settings, &database.admin_url());
+    // Give the planner statistics for the tables that `init` has just created.
     sql.run("ANALYZE").await;
     let mut relay = Relay::streaming(&settings).await;
     sleep(WARM_UP).await;
@@ -111,7 +112,7 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     }
 
     let cpu_seconds: f64 = meters.map(CpuMeter::finish).iter().sum();
-    let server = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
+    let server_cpu_percent = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
     // Each write transaction uses one transaction ID. Any IDs beyond those of the inserts above
     // were used by the relay.
     let writes = next_xid().await - next_xid_without_relay;
@@ -119,5 +120,5 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     relay.terminate().await;
     database.drop_slots().await;
     sql.run("DROP SCHEMA pgoutbox CASCADE").await;
-    Run { server_cpu_percent: server, writes }
+    Run { server_cpu_percent, writes }
 }

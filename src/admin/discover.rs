@@ -65,7 +65,8 @@ impl Catalog {
         }
     }
 
-    /// Describes the relay that is stored under `name`, if there is one and the role can see it.
+    /// Describes the relay that is stored under `name`, if there is one and the connected database
+    /// role may read it.
     pub async fn existing_relay(&self, name: &str) -> Result<Option<String>, Failure> {
         Ok(match NamedRelay::find(&self.session, name).await? {
             NamedRelay::Found { deployment, .. } => Some(describe_relay(name, &deployment)),

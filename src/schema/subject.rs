@@ -257,13 +257,13 @@ impl Subject {
         for (index, version) in versions.iter().enumerate() {
             match apply(version) {
                 // The subject has no hold, but this version has an encryption rule, which consumers
-                // would apply.
+                // would apply. The result is therefore not used, and the next version is tried.
                 Ok(_) if enforces_rules && version.encryption_failure.is_some() => {
                     encryption_failure = version.encryption_failure.as_ref();
                 }
                 Ok(accepted) => return Ok(accepted),
-                // An inconclusive violation is never replaced with a definite one, for which the
-                // route might discard an event that may be valid.
+                // An inconclusive violation is never replaced with a definite one, because the
+                // route might then discard an event that may be valid.
                 Err(_) if reported.as_ref().is_some_and(|violation| violation.is_inconclusive) => {}
                 Err(violation) if violation.is_inconclusive || index == newest_index(&versions) => {
                     reported = Some(violation);

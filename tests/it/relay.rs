@@ -39,8 +39,8 @@
 //! - An `OutageFixture` has a sink that a test can stop. `write(events, keys, unrelated_bytes)`
 //!   commits events over that many keys, followed by unrelated WAL. `verify()` waits for all
 //!   events, checks their order, and returns the number of duplicates.
-//! - A wait's closure that returns `Err` reports its progress, and the wait times out once that
-//!   stops changing.
+//! - `wait_while_progressing` repeats its closure until that returns `Ok`. An `Err` holds the
+//!   progress so far, and the wait times out once that value stops changing.
 
 pub(crate) mod delivery_checks;
 pub(crate) mod failure_modes;

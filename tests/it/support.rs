@@ -19,8 +19,8 @@
 //! | `USER`, `PASSWORD` | The credentials of a private Alertmanager |
 //! | `small_unless_soak` | Chooses between a workload's normal size and its size in a soak run |
 //!
-//! Servers run as the *server account*, which is an unprivileged user if the tests run as root, so
-//! that user must own their files.
+//! Servers run as the *server account*, which is an unprivileged user if the tests run as root, and
+//! which must own their files.
 //!
 //! A wait such as `wait_while_progressing` repeats its closure until that returns `Ok`. An `Err`
 //! holds the progress so far, and the wait times out only once that value stops changing.
@@ -112,7 +112,8 @@ macro_rules! in_fast_suite {
         $(mod $name {
             #[tokio::test(flavor = "multi_thread")]
             async fn quick() {
-                // `QuickTest` is implemented for each of those signatures, and passes the argument that the function needs.
+                // `QuickTest` is implemented for each of the three signatures, and passes the
+                // argument that the function needs.
                 crate::support::QuickTest::run(super::$name).await;
             }
         })+

@@ -20,6 +20,7 @@ fn paused_events_are_parked_at_once_and_sent_at_once_after_the_resume() {
         replay(&[setting], &[
             Pause(RabbitMq), Insert(0, 2, Valid), Insert(1, 2, Valid), Run, Wait(250), Run, Run,
             ExpectStored(2), ExpectConfirmed, SavePosition,
+            // After a crash and another 20 minutes, both events are still parked.
             Crash, Run, Wait(600_000), Run, Wait(600_000), Run, ExpectStored(2), ExpectState("streaming"),
             Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 2),
         ]);
@@ -52,6 +53,8 @@ fn a_halting_route_blocks_the_relay_only_once_the_window_is_full() {
 #[rustfmt::skip]
 fn a_dead_letter_waits_for_the_resume() {
     replay(&[DeadLetterTopic], &[
+        // The event is already in flight when the pause begins, and the broker then rejects it. Its
+        // dead letter is stored, and is sent only after the resume.
         Insert(0, 2, Poison), RunSource, ExpectInFlight(RabbitMq, 1),
         Pause(RabbitMq), Run, Wait(250), Run, Run, ExpectStored(1),
         Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 1),
@@ -74,6 +77,8 @@ fn events_in_flight_are_withdrawn_if_the_paused_broker_fails() {
     replay(&[], &[
         Insert(0, 0, Valid), Run, Wait(250), ExpectInFlight(Kafka, 1),
         Pause(Kafka), Pause(RabbitMq), Wait(250), ExpectInFlight(Kafka, 1),
+        // The event stays in flight during the pause, until its broker fails. It is then withdrawn,
+        // and is not sent when the broker returns.
         BrokerDown(Kafka), Reports, Wait(250), ExpectInFlight(Kafka, 0), ExpectState("streaming"),
         BrokerUp(Kafka), Run, Wait(250), ExpectInFlight(Kafka, 0),
     ]);

@@ -1,6 +1,6 @@
 //! Implements `pgoutbox init --inbox`, which creates the table `pgoutbox.inbox` in a consumer's
-//! database. The consumer records the events that it has handled there, to detect duplicates.
-//! [`script`] returns the SQL instead of running it.
+//! database. In that table, the consumer records the events that it has handled, to detect
+//! duplicates. [`script`] returns the SQL instead of running it.
 
 use super::InitObserver;
 use super::database::APPLICATION_NAME;

@@ -178,8 +178,9 @@ pub async fn unswept_from(
 ) -> Result<Cursor, Failure> {
     let request: Option<SweepRequest> = relay.get(SWEEP_KIND, topic).await?;
     match request {
-        // `requested_at` is the `asked_at` of the last request that the relay has taken on. This
-        // request is a different one, so `swept_up_to` does not allow for its period yet.
+        // `progress.requested_at` is the `asked_at` of the last request that the relay has taken
+        // on. This request is a different one, so `progress.swept_up_to()` does not reflect its
+        // period yet.
         Some(request) if request.asked_at != progress.requested_at => {
             Ok(request.from.min(progress.swept_up_to()))
         }

@@ -29,9 +29,9 @@ const MAX_UNCHANGED_POLLS: u32 = 3;
 /// overflowing.
 const MAX_ESTIMATE_SECONDS: f64 = 1e9;
 
-/// Shows the progress of the latest resend until it ends. Fails if it leaves keys incomplete, or
-/// sends fewer events than `requirement` demands. It also fails if the resend stalls and
-/// `notify_relay` cannot reach a relay.
+/// Shows the progress of the latest resend until it ends. Fails if the resend leaves keys
+/// incomplete, sends fewer events than `requirement` demands, or stalls while `notify_relay` cannot
+/// reach a relay.
 ///
 /// On a terminal the progress replaces what was on the screen, so `plan` is repeated below it.
 pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
@@ -80,9 +80,9 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
         if is_over && incomplete_keys > 0 {
             let keys = counted(incomplete_keys, "key");
             let incomplete = IncompleteStatus::of(&jobs.incomplete().await?);
-            // `problem` describes the stored list of incomplete keys, and is `None` if that is
-            // empty. Only PostgreSQL stores such a list, so the fallback reports just
-            // the number of keys.
+            // `IncompleteStatus::problem` describes the stored list of incomplete keys, and is
+            // `None` if that is empty. Only PostgreSQL stores such a list, so the fallback reports
+            // just the number of keys.
             let advice = incomplete.problem().unwrap_or_else(|| Advice {
                 cause: format!("{keys} kept failing, and may end with an old event"),
                 fix: "fix the receiver or the schema, then resend the events that were not sent"

@@ -1,8 +1,8 @@
 //! Finds out which [`Deployment`] a stored relay belongs to: whether it is configured or a trial,
 //! and which sinks it has.
 //!
-//! A printing trial must never advance the position of a
-//! relay that delivers to a broker, because the broker would miss those events.
+//! A printing trial must never advance the position of a relay that delivers to a broker, because
+//! the broker would miss those events.
 //!
 //! `run --url` decides before it starts whether it may use a stored position, but a production
 //! relay of the same name can be set up later. So every session checks again, while it holds the
@@ -122,8 +122,8 @@ pub async fn replaces_printing_trial(
 /// What a relay does with the position of the printing trial that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrialPosition {
-    /// The relay continues there, so it sends every event that was committed after the trial
-    /// stopped.
+    /// The relay continues from that position, so it sends every event that was committed after the
+    /// trial stopped.
     Keep,
     /// The relay removes the tables from the stored state, so that `init` treats them as new, and
     /// can send their existing rows.

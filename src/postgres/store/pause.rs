@@ -1,7 +1,7 @@
 //! Stores the pauses of sinks, for the commands that change them and the relays that follow them.
 //!
-//! They are in two kinds of [extra rows](super::extra_row), so a restored dump keeps its pauses.
-//! Each change gives the pauses a higher *revision* number.
+//! The pauses and their acknowledgements are [extra rows](super::extra_row), so a restored dump
+//! keeps its pauses. Each change gives the pauses a higher *revision* number.
 //!
 //! | Row | Writer | Content |
 //! |---|---|---|
@@ -45,6 +45,8 @@ impl StoredPauses {
         let now = Timestamp::from_micros(row.get(1));
 
         let parsed = ExtraRowSnapshot::<Pauses>::new(row.get(0)).parse().map_err(|error| {
+            // An extra row has its content in the column `polled`, so clearing that column removes
+            // all pauses.
             let name = &pause_row.name_sql;
             Failure::fixable(READING).cause(error).fix(format!(
                 "resume every sink: `UPDATE pgoutbox.relay SET polled = NULL WHERE slot = {name}`"
@@ -66,8 +68,8 @@ impl StoredPauses {
 
     /// Stores the locked pauses under a new revision, which it returns.
     pub async fn commit(mut self, session: &SqlSession, set: &str) -> Result<u64, Failure> {
-        // A failover can lose the latest revisions. Following the clock avoids reusing one that a
-        // relay has already applied.
+        // A failover can lose the latest revisions. A revision is therefore at least the current
+        // time in milliseconds, so that none that a relay has already applied is reused.
         let now_millis = self.now.as_micros().unsigned_abs() / 1000;
         self.pauses.revision = now_millis.max(self.pauses.revision.saturating_add(1));
 

@@ -60,7 +60,7 @@ impl Resolution<'_> {
                 self.can_read(*reader_item, *writer_item)
             }
             // Each of the reader's fields needs a compatible field of the writer, or a default if
-            // the writer has none.
+            // the writer lacks that field.
             (AvroType::Record(reader_fields), AvroType::Record(writer_fields)) => {
                 reader_fields.iter().zip(&reader_names.field_aliases).all(|(field, aliases)| {
                     let by_name = writer_fields.iter().find(|written| written.name == field.name);

@@ -38,6 +38,8 @@ struct Sink {
 
 impl Topology {
     pub(super) fn of(config: &Config) -> Self {
+        // For PostgreSQL, `table_configs` would also list the table patterns and the prefixes of
+        // logical messages.
         let tables = match config.source.postgres() {
             Some(source) => Vec::from_iter(&source.tables),
             None => config.source.table_configs(),

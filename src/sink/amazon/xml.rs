@@ -44,6 +44,7 @@ impl<'a> XmlElement<'a> {
                 return None;
             }
         }
+        // An element is still open, so the document is truncated.
         if depth > 0 {
             return None;
         }

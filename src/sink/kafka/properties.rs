@@ -134,9 +134,9 @@ pub(super) fn producer(
         // longest time that does not overflow in librdkafka, and leave it to the relay to give up.
         .set("topic.metadata.propagation.max.ms", "2000000")
         .set("message.max.bytes", capped(max_message_bytes, MESSAGE_BYTES_CEILING))
-        // 0 disables the limit, which is unnecessary because the relay's window bounds the number
-        // of events. The client also still counts events whose delivery it has just
-        // reported, so it could refuse an event for which the window has room.
+        // 0 disables the limit. None is needed, because the relay's window bounds the number of
+        // events. The client also still counts events whose delivery it has just reported, so it
+        // could refuse an event for which the window has room.
         .set("queue.buffering.max.messages", "0")
         .set("queue.buffering.max.kbytes", capped(queue_kib, max_int_property));
     producer

@@ -106,6 +106,7 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
     let mut fixture = Fixture::for_keyspace(Keyspace::create().await).await;
     fixture.settings =
         fixture.settings_with_source_option("sweeps", "1s").with("source.cassandra.page_size", 1);
+    // Create the tables from the CQL that `init` prints, but with `uuid` in place of `timeuuid`.
     fixture
         .keyspace
         .run(

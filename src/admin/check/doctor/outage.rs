@@ -22,8 +22,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     // A slot that the relay took over from another client has no recorded creation time.
     let is_adopted_slot = view.slot.is_some() && view.stored.row.created_at.is_none();
     let budget_warning = match config.source.wal_budget {
-        // The default, `auto`, disables the budget for an adopted slot. Parking advances the slot past undelivered events, which
-        // the previous client would miss if the migration were rolled back.
+        // The default, `auto`, disables the budget for an adopted slot. Parking advances the slot
+        // past undelivered events, which the previous client would miss if the operator switched
+        // back to it.
         WalBudget::Auto if is_adopted_slot => Some(
             Finding::warning("`wal_budget`", "is off for an adopted slot, so a broker outage retains all WAL")
                 .fix("once the migration is final, set `source.postgres.wal_budget: 1GiB`; `off` keeps a rollback safe"),

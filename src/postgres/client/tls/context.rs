@@ -62,6 +62,7 @@ fn load_trust_store(
         (Some(path), mode) => {
             let fix = "the file must contain a PEM certificate";
             match load("sslrootcert", path, fix, || builder.set_ca_file(path)) {
+                // Under `sslmode=prefer`, an unusable CA file does not prevent the connection.
                 Err(error) if mode == SslMode::Prefer => warn!(%error, "ignoring the CA file"),
                 loaded => loaded?,
             }

@@ -168,14 +168,15 @@ impl Comparison {
 
     /// Compares the rows that were read so far, and frees their memory.
     pub(super) async fn compare_batch(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // Rows that are already listed need no lookup.
         let mut wanted = WantedKeys::default();
         for (key, created, _) in &self.batch {
             wanted.insert(*key, *created);
         }
+        // Rows that are already listed need no lookup.
         for key in &self.listed {
             wanted.remove_matches(*key);
         }
+        // The search leaves in `wanted` only the rows that have no receipt and are not parked.
         self.search.run(session, &self.expected, &mut wanted).await?;
         self.compared += self.batch.len() as u64;
 

@@ -82,8 +82,8 @@ async fn run(
         let load = RelayLoad::new(metrics.events_received.get(), &relay.borrow());
         let mut allowance = pace.allowance(load, elapsed);
 
-        // An event that could not be sent stays in its schedule table, where the application can
-        // still cancel it.
+        // While the relay cannot send events, they stay in their schedule tables, where the
+        // application can still cancel them.
         let can_deliver = relay.borrow().can_deliver;
         if !can_deliver || relay.borrow().is_every_sink_paused() {
             // An unused connection is closed when its renewal is due, so that it cannot delay a
@@ -182,8 +182,8 @@ impl TableMover {
     }
 
     /// Runs one round, which also retries deferred rows if `includes_retries` is set. Returns
-    /// `None` if the table is paused, has nothing for this relay to move, or the round has
-    /// failed.
+    /// `None` during the delay after a failed round, if the table has nothing for this relay to
+    /// move, or if this round fails.
     async fn run_round(
         &mut self,
         session: &SqlSession,
@@ -235,9 +235,8 @@ impl TableMover {
                     _ => self.max_batch_rows = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
                 // The cursor occasionally restarts at the beginning of the index, and does so less
-                // often the longer that takes. Report the duration of a scan that
-                // has timed out, so that the cheaper scans from the cursor's position run
-                // meanwhile.
+                // often the longer that takes. Tell the cursor the duration of a scan that has
+                // timed out, so that the cheaper scans from the cursor's position run meanwhile.
                 if began.elapsed() >= SCAN_TIMEOUT {
                     let next_start = None;
                     let hit_scan_limit = false;

@@ -54,11 +54,11 @@ pub struct Coverage {
     /// shard's publication publishes updates or deletes.
     pub corrected_publish_option: Option<String>,
     /// The tables on which the application's updates or deletes fail, because the publication
-    /// publishes them. Each comes with the relations that lack a replica identity: the table
-    /// itself, or some of its partitions.
+    /// publishes those operations. Each table comes with the relations that lack a replica
+    /// identity: the table itself, or some of its partitions.
     pub without_replica_identity: Vec<(TableName, Vec<TableName>)>,
-    /// The tables with a row filter or column list, each with its description. These are
-    /// deliberate, and are not omissions.
+    /// The tables with a row filter or column list, each with a description of that restriction.
+    /// Restrictions are deliberate, and are not omissions.
     pub restricted: Vec<(TableName, String)>,
     /// The tables that are configured by name but do not exist, each with the index of its entry
     /// in `omissions`.

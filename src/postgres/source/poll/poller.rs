@@ -99,8 +99,8 @@ impl Poller {
             server_run,
             Arc::clone(&wakeup.signal),
         );
-        // For each table, this recognizes the rows whose events were still parked when the session
-        // started.
+        // For each table, `kept_copies` has a filter that recognizes the rows whose events were
+        // still parked when the session started.
         let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
@@ -233,8 +233,9 @@ impl Poller {
     }
 
     /// Whether the relay's next task needs a new session. Those tasks are reading the slot
-    /// (`Stream`, or `Drain` before a switch to polling), reading a table again, and giving
-    /// parked events the new name of their renamed table.
+    /// (`Stream`, or `Drain` before a switch to polling), reading a table again, and giving parked
+    /// events the new name of their renamed table. The events of a table in `self.replaced` keep
+    /// its former name, so its rename does not count.
     fn needs_new_session(&self) -> bool {
         let state = &self.feed.ledger.state;
         matches!(
@@ -282,7 +283,7 @@ impl Poller {
         Ok(limits)
     }
 
-    /// Lists the stored events that a read of `table` would repeat, unless they are known.
+    /// Lists the stored events that a read of `table` would repeat, unless they are already listed.
     async fn list_copies(&mut self, session: &SqlSession, table: &Table) -> Result<(), Failure> {
         let source = &self.polling.source;
         let state = &self.feed.ledger.state;

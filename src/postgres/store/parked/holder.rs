@@ -1,9 +1,9 @@
 //! Fences the writes to `pgoutbox.parked`, so that only the session that took the relay over last
 //! can change it.
 //!
-//! A process that has lost the slot may not know that yet. So whoever takes over first increments
-//! the epoch in the relay's row of `pgoutbox.relay`, and each write locks that row and checks that
-//! the epoch is still its own.
+//! A process that has lost the slot may not know that yet. So a takeover begins by incrementing the
+//! epoch in the relay's row of `pgoutbox.relay`, and each write locks that row and checks that the
+//! epoch is still its own.
 
 use std::sync::Arc;
 
@@ -73,6 +73,7 @@ impl EpochHolder {
             slot: slot.to_owned(),
             epoch: row.get(0),
             server_run,
+            // A session fills in `is_streaming` and `catalog` after this call.
             is_streaming: true,
             catalog: Arc::new(Catalog::of([])),
             encoding,
@@ -96,8 +97,8 @@ impl EpochHolder {
         format!("EXISTS ({} FOR SHARE)", self.select_owned_row_sql())
     }
 
-    /// Waits until no other transaction has locked the relay's row, as an instance does while it
-    /// tries to take over.
+    /// Waits until no other transaction has locked the relay's row. Another instance holds such a
+    /// lock while it tries to take over.
     pub async fn wait_for_unlocked_row(&self, session: &SqlSession) -> Result<(), Failure> {
         // Locking a row makes this a writing transaction, whose commit would normally wait for a
         // synchronous standby. That wait is turned off, because the standby may be

@@ -197,8 +197,8 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     let file = fixture.write_file("config", &profiles);
     let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE_ARN)];
     let profile_env = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
-    // Each case adds variables to the web identity's environment. It then has the expected access
-    // key ID, and the session name that STS must receive, which is `None` if STS is not called.
+    // Each case has the variables to add to the web identity's environment, the expected access key
+    // ID, and the session name that STS must receive, which is `None` if STS is not called.
     for (variables, key, session_name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
         (vec![("AWS_PROFILE", "missing")], "WEB", Some("pgoutbox")),
@@ -277,7 +277,7 @@ async fn a_broken_profile_or_container_identity_does_not_fall_back_to_the_instan
             "container token file",
         )
         .await;
-    assert!(fixture.aws.take_requests().is_empty());
+    assert!(fixture.aws.take_requests().is_empty(), "another source of credentials was asked");
     let (container_url_variable, _) = pod;
     let url = format!("{}/expired", fixture.aws.url);
     fixture
@@ -316,6 +316,7 @@ async fn throttled_credential_requests_are_retried_at_startup() {
     // The mock throttles the path `/busy` and the role `throttled`.
     let busy = format!("{}/busy", fixture.aws.url);
     let throttled = json!({"role_arn": ROLE_ARN.replace("relay", "throttled")});
+    // `AWS_MAX_ATTEMPTS=1` turns off the SDK's own retries, so any retry is the relay's.
     for (iam, environment) in [
         (throttled, &[ENV_CREDENTIALS[0], ENV_CREDENTIALS[1], ("AWS_MAX_ATTEMPTS", "1")][..]),
         (json!({}), &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*busy)]),

@@ -63,7 +63,7 @@ async fn history_is_not_read_again(server: Server) {
     assert!(relay.terminate().await.success());
 
     let after = read_scan_statistics(&outbox).await;
-    assert_eq!(before.sequential_scans, after.sequential_scans, "no sequential scan");
+    assert_eq!(before.sequential_scans, after.sequential_scans, "a poll scanned the whole table");
     // The bound is generous for 50 new rows, but far below a single read of the history.
     assert!(
         after.rows_fetched_by_index - before.rows_fetched_by_index < 1000,
@@ -115,7 +115,7 @@ async fn the_status_counts_unprocessed_rows(server: Server) {
 
     // Restore the topic's default settings, so that it accepts the events.
     outbox.topics.configure("order", &[]).await;
-    relay.wait_status("none", |status| status["monitor"]["unsent_events"] == 0).await;
+    relay.wait_status("no unsent rows", |status| status["monitor"]["unsent_events"] == 0).await;
     let (_, alerts) = relay.get("/alerts").await.unwrap();
     // The response is indented JSON, in which an alert's state is on the line after its name.
     assert!(!alerts.contains("PgoutboxSlotInactive\",\n      \"state\": \"firing"), "{alerts}");

@@ -55,7 +55,7 @@ async fn a_staging_copy_discards_pending_events_only_on_request(
                           VALUES ('order', 'a', 'happened', '2', now())";
     fixture.run_sql(schedule_event).await;
 
-    // Store a resend of all rows that the relay has not started.
+    // Store a request to resend all rows. No relay is running, so the resend stays open.
     let resend = json!({
         "filter": {"ids": []}, "only": false, "asked_at": "2026-01-01T00:00:00.000000Z", "lsn": "0/0", "events": 1, "keys": 1,
     });
@@ -65,7 +65,9 @@ async fn a_staging_copy_discards_pending_events_only_on_request(
 
     fixture.restore_on_new_server().await;
     let pending = "1 parked event and 1 scheduled event and the rest of an open resend";
-    let refusal = Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &[pending]);
+    let exit_code = 1;
+    let refusal =
+        Refusal::from_run(&fixture.settings, &[]).await.assert_error(exit_code, &[pending]);
     let discard_command = code_spans(&refusal.fix).pop().unwrap();
 
     // Neither another kind of recovery, nor a dry run, nor `--skip` alone discards anything.
@@ -86,9 +88,10 @@ async fn a_staging_copy_discards_pending_events_only_on_request(
 /// Asserts that `recover --accept`, which would keep the stored progress, is neither offered nor
 /// obeyed, and returns the command that `recover` suggests instead.
 async fn assert_accept_is_refused(fixture: &Fixture) -> String {
+    let exit_code = 1;
     let refusal = Refusal::from_run(&fixture.settings, &[])
         .await
-        .assert_error(1, &["a copy of the database"]);
+        .assert_error(exit_code, &["a copy of the database"]);
     assert!(!refusal.fix.contains("--accept"), "{refusal:?}");
 
     let (is_ok, output) = fixture.try_admin_command(&fixture.settings, &["recover", "--accept"]);

@@ -70,7 +70,8 @@ impl Fixture {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
-    /// Names the column `type` in the configuration, so that dropping it holds the table.
+    /// Names the column `type` in the configuration, so that dropping that column causes a column
+    /// hold.
     pub(super) fn name_event_type_column(&mut self) {
         let table = json!({"table": "public.outbox", "columns": {"event_type": "type"}});
         self.set_source_option("tables", json!([table]));

@@ -72,6 +72,7 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
     let _relay = Relay::streaming(&settings).await;
     insert_on(sql, 4..=6).await;
     fixture.assert_delivered_exactly_once_up_to(6);
+    // The adapted sequence has numbered the new rows after the copied ones.
     let order = "SELECT string_agg(payload->>'n', ' ' ORDER BY seq) FROM outbox";
     assert_eq!(sql.value(order).await.as_deref(), Some("1 2 3 4 5 6"));
 }
@@ -83,7 +84,7 @@ impl Fixture {
         let mut relay = Relay::streaming(&self.settings).await;
         self.insert(1..=3).await;
         self.assert_delivered_up_to(3);
-        wait_until("the relay to be drained", async || {
+        wait_until("the relay to catch up", async || {
             let status = Relay::command(&self.settings, "status", &[]);
             String::from_utf8_lossy(&status.stdout).contains("; caught up ").then_some(())
         })

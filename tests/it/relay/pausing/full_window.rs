@@ -21,7 +21,7 @@ const BACKLOG_EVENTS: u32 = 200;
 /// The timer that a TCP socket is waiting for.
 #[derive(Debug, PartialEq, Eq)]
 enum TcpTimer {
-    /// The peer has closed its window.
+    /// The peer has closed its TCP receive window.
     WindowProbe,
     /// The peer has dropped a segment so often that the next retransmission is more than a second
     /// away.
@@ -39,12 +39,13 @@ async fn a_full_window_makes_the_server_wait_without_retransmitting(server: Serv
     let relay_port = database.sql().value(port_sql).await.unwrap().parse().unwrap();
     // Linux rounds the TCP receive window up to a multiple of this unit. With a large unit, the
     // small transactions below would never close that window.
-    assert!(window_unit_bytes(relay_port) <= 128);
+    assert!(window_unit_bytes(relay_port) <= 128, "the receive window's unit is too large");
 
     fixture.run("pgoutbox pause");
     for number in 1..=BACKLOG_EVENTS {
         database.insert("invoice", "a", number).await;
     }
+    // The relay's window is full once it has read half of the backlog.
     let has_read_window = |it: &serde_json::Value| it["events_received"].as_u64() >= Some(100);
     relay.wait_status("a full window", has_read_window).await;
 
@@ -65,7 +66,8 @@ async fn a_full_window_makes_the_server_wait_without_retransmitting(server: Serv
     wait_received(&fixture.billing, &Vec::from_iter(1..=u64::from(written))).await;
 }
 
-/// Returns the timer of the server's end of a connection, or `None` while data flows normally.
+/// Returns the timer of the server's end of a connection, or `None` unless the server is waiting
+/// for a [`TcpTimer`] that is more than a second away.
 fn server_timer(server_port: u16, client_port: u16) -> Option<TcpTimer> {
     const TICKS_PER_SECOND: u64 = 100;
 

@@ -373,6 +373,7 @@ fn hooks_give_up_soon_keep_their_logs_and_are_not_selected_as_relays() {
         let annotations = &job["metadata"]["annotations"];
         assert_eq!(annotations["helm.sh/hook-delete-policy"], "before-hook-creation");
         let labels = &pod_template(&job)["metadata"]["labels"];
+        // With the relays' labels, their Services and disruption budgets would include this pod.
         assert_eq!(*labels, json!({"pgoutbox/job-of": "shop-pgoutbox"}));
     }
 }
@@ -381,6 +382,9 @@ fn hooks_give_up_soon_keep_their_logs_and_are_not_selected_as_relays() {
 fn an_uninstall_is_checked_first_unless_the_drop_is_forced() {
     let check = sharded_object("Job", "shop-pgoutbox-drop-check");
     assert_eq!(check["metadata"]["annotations"]["helm.sh/hook"], "pre-delete");
+    // The check is a dry run. `PGOUTBOX_DROP_IDLE` sets its option `--idle`, the time for which it
+    // watches for new events. Images up to 0.7.0 lack that option, and need `--force` for the dry
+    // run to pass beside a running relay.
     let arguments = json!(["drop", "--dry-run", "--force", "--url", "$(ADMIN_URL)"]);
     assert_eq!(container(&check)["args"], arguments);
     assert_eq!(env_var(&check, "PGOUTBOX_DROP_IDLE"), Some("10s"));
@@ -401,6 +405,7 @@ fn each_shard_has_a_sticky_service_that_prometheus_does_not_scrape() {
         let relay = sharded_object("Deployment", &format!("shop-pgoutbox-{index}"));
         assert_eq!(service["spec"]["selector"], relay["spec"]["selector"]["matchLabels"]);
         assert_eq!(service["spec"]["sessionAffinity"], "ClientIP");
+        // The ServiceMonitor selects the ports to scrape by their name.
         assert_ne!(service["spec"]["ports"][0]["name"], monitor["spec"]["endpoints"][0]["port"]);
     }
     // The values of `older` turn the Service off.
@@ -415,14 +420,15 @@ fn an_existing_service_account_serves_relays_and_hooks() {
     assert!(rendered_objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
 
-/// During an outage, `/readyz` without the query refuses the active instance, so a rollout could
-/// never finish.
+/// During an outage, `/readyz` without `?rollout` reports the active instance as not ready, so a
+/// rollout could never finish.
 #[test]
 fn the_readiness_probe_asks_whether_a_rollout_may_continue() {
     assert_eq!(Probe::from_chart("readinessProbe").path, "/readyz?rollout");
 }
 
-/// Only the values of `full` set `stayHalted`, to false.
+/// With `PGOUTBOX_STAY_HALTED`, a relay whose slot is lost halts instead of exiting. Only the
+/// values of `full` turn that off, with `stayHalted: false`.
 #[test]
 fn relays_stay_halted_unless_a_value_turns_that_off() {
     let variable = "PGOUTBOX_STAY_HALTED";
