@@ -75,7 +75,11 @@ fn run_fuzz_target(target: &str, parse: fn(&[u8])) {
         LARGEST_ALLOCATION_BYTES.set(0);
         parse(input);
         let largest = LARGEST_ALLOCATION_BYTES.get();
-        assert!(largest <= MAX_ALLOCATION_BYTES, "{largest} bytes at once for {}", input.len());
+        let length = input.len();
+        assert!(
+            largest <= MAX_ALLOCATION_BYTES,
+            "allocated {largest} bytes at once for an input of {length} bytes"
+        );
     };
     for input in &inputs {
         parse_within_limit(input);

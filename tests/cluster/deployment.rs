@@ -181,7 +181,8 @@ fn ensure_no_events(what: &str, events: &[u64]) -> Result {
 /// expect. If the binary rejects an alert rule, this records a failure and leaves the rule out.
 fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result<Value> {
     // Each rule is named after its metric. It fires once its condition has held `for` that long,
-    // and resolves after `clear_after`.
+    // or its metric is `above` that threshold. It resolves once the condition has been gone, or the
+    // metric back at its `clear` value, for `clear_after`.
     let rules = [
         json!({"relay_active": {"for": "3s", "clear_after": "1s"}}),
         json!({"seconds_since_delivery": {"above": "15s", "clear": "1s", "clear_after": "1s"}}),

@@ -40,6 +40,7 @@ pub(super) async fn check(
     match recent {
         Some(Ok(rows)) => findings.extend(validate_rows(&config, rows)),
         Some(Err(failure)) => {
+            // The message begins with "recent rows are not checked".
             findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
         }
         None => {}

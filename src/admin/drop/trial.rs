@@ -62,8 +62,8 @@ pub async fn plan_trial(
             return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
         }
         // A trial that failed early may have created the publication and the schema, but neither
-        // state nor a slot. The plan then knows the publication only from the configuration, so
-        // that is changed to describe an unsharded relay with the slot `name`.
+        // state nor a slot. The plan then knows the publication only from `config`, so make
+        // `config` describe an unsharded relay with the slot `name`.
         NamedRelay::Absent if !has_slot_in_this_database(&session, &name).await? => {
             // `for_shard` derives the slot's name from `set_name`. Without shards, the two names
             // are the same.

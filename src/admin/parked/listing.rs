@@ -57,8 +57,8 @@ impl ParkedTable {
 }
 
 /// Keeps the `limit` entries with the lowest cursors. It also keeps any that share the last one's
-/// cursor, because the next page would miss them. If a next page exists, `entries` must have more
-/// than `limit`.
+/// cursor, because the next page would miss them. Only a surplus entry shows that a next page
+/// exists, so the caller must fetch at least `limit + 1` entries if there are that many.
 fn first_page<T, C: Ord + Copy>(
     mut entries: Vec<T>,
     limit: usize,

@@ -432,7 +432,7 @@ fn judge_key(
 }
 
 /// Returns the verdict for an event that has no record. `newest_found_order` is the highest insert
-/// order among the events of its ordering key that have one.
+/// order among the events of its ordering key that have a record.
 fn verdict_without_record(
     event: &ComparedEvent,
     retention: PartitionRetention,

@@ -31,14 +31,14 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::RESENT_HEADER;
 
 pub(super) struct Resender {
-    /// The request that was unfinished at the last poll, if any.
+    /// The unfinished request, if there was one when the reader last read the stored requests.
     request: Option<Arc<ResendRequest>>,
     /// The scan of the topic in progress, and the row filter that remembers its started keys.
     current_scan: Option<(Scan, Selection)>,
     /// When the rate limit permits the next page, or `None` if there is no need to wait.
     resume_at: Option<Instant>,
-    /// Submits the rows of a resend to another destination to the core, and tracks the outcome for
-    /// each of their keys.
+    /// Submits the rows of a redirected resend to the core, and tracks the outcome for each of
+    /// their keys.
     redirect: Redirect,
     /// The page that is being delivered to another destination. No more rows are read until it is
     /// finished.
@@ -50,8 +50,8 @@ impl Resender {
         Self { request: None, current_scan: None, resume_at: None, redirect, in_flight: None }
     }
 
-    /// Adopts the stored request. The work in progress is discarded unless the request's time and
-    /// topics are unchanged.
+    /// Adopts the stored request. The work in progress is discarded unless the request's time
+    /// (`asked_at`) and its starting cursor in each topic (`from`) are unchanged.
     pub(super) fn set_request(&mut self, request: Option<ResendRequest>) {
         let continues = self
             .request
@@ -184,6 +184,7 @@ impl Resender {
             // The selection must also see the rows that were already sent, to learn their keys.
             let is_selected = selection.should_resend(request, &feed.outbox, row, may_start_key);
             let is_already_sent = sent_up_to.is_some_and(|end| row_cursor <= end);
+            // A row is abandoned if its event was skipped or is a dead letter.
             is_selected && !is_already_sent && !feed.is_abandoned(topic, row)
         });
 

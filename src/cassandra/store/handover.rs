@@ -1,10 +1,9 @@
 //! Stores what `init` must know to adopt the offsets that a consumer group has committed in the
 //! application's lock table.
 //!
-//! When `init` sets up
-//! a group, the new relay (the *successor*) starts from those offsets. The offsets alone are not
-//! enough, for two reasons. They do not name their outbox table. And a relay commits an offset
-//! before it has swept that far, so a successor would miss the late rows.
+//! When `init` sets up a group, the new relay (the *successor*) starts from those offsets. The
+//! offsets alone are not enough, for two reasons. They do not name their outbox table. And a relay
+//! commits an offset before it has swept that far, so a successor would miss the late rows.
 //!
 //! A *handover* record therefore names the outbox table, and says how far each partition was swept.
 //! It is stored in the state table, and is kept when the group is dropped.
@@ -34,6 +33,7 @@ pub struct Handover {
     rewinds: BTreeMap<u32, Rewind>,
 }
 
+/// The stretch of one partition that the relay had read but not swept, which a successor rereads.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Rewind {
     /// The furthest offset that the relay may have committed to the lock table.

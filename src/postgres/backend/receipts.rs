@@ -19,8 +19,7 @@ use crate::relay::receipt::ReceiptBatch;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionReceipts {
-    /// The receipts of events that a failed session had settled, but whose receipts it had not
-    /// stored.
+    /// The receipts that a failed session had not stored, although it had settled their events.
     pub(super) unrecorded: Vec<ReceiptBatch>,
     /// Tracks the receipts that could not be stored, so that their rows become exempt from the
     /// audit.
@@ -43,6 +42,8 @@ impl SessionReceipts {
         if self.unrecorded.is_empty() {
             return Ok(());
         }
+        // The text is the connection's `application_name`, as for the backend's other queries
+        // between sessions.
         let session = client::connect(settings, "pgoutbox check").await?;
         // All shards of a set store their receipts under the set's name, so that name identifies
         // the relay in the receipt tables.

@@ -21,11 +21,11 @@ pub struct InstanceStatus {
     /// Whether this is the instance that has produced the status.
     pub is_this: bool,
     pub is_active: bool,
-    /// Whether the instance has a fault in a sink that another instance lacks.
+    /// Whether the instance has a sink fault that another instance does not have.
     pub is_worse: bool,
     /// Whether the instance has the same configuration as the one that answers. It is `None` if
-    /// both the configurations and the versions differ, because another default may be the only
-    /// difference.
+    /// both the configurations and the versions differ, because the only difference may be a
+    /// default that has changed between the versions.
     pub has_same_config: Option<bool>,
     /// The other fields as one line, which `pgoutbox status` and the web UI show.
     pub description: String,
@@ -36,8 +36,9 @@ impl InstanceStatus {
     pub(super) fn list(own: &InstanceEntry, roster: &Roster) -> Vec<Self> {
         let mut list = vec![Self { is_this: true, ..Self::of(own, own) }];
         for other in &roster.others {
-            // The entry of a former active instance is outdated until the instances next exchange
-            // their entries.
+            // A former active instance's entry says that it is active until the instances next
+            // exchange their entries. That claim is therefore ignored if the latest read of the
+            // entries has failed, or if this instance is active itself.
             let is_active = other.is_active && roster.is_current && !own.is_active;
             list.push(Self { is_active, ..Self::of(other, own) });
         }

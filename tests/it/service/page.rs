@@ -1,8 +1,9 @@
 //! Tests the web UI that the relay serves at `/`, in a real browser.
 //!
-//! `#sentence` is the page's headline, `#time-left` the time until the slot may be lost, `#held`
-//! the event that holds back the confirmed position, and `#happened` the recent activity. An
-//! expected text such as "lot" for "slot" omits its first letter, so that its case does not matter.
+//! `#now` is the section on the relay's state, `#sentence` the page's headline, `#time-left` the
+//! time until the slot may be lost, `#held` the event that holds back the confirmed position, and
+//! `#happened` the recent activity. An expected text such as "lot" for "slot" omits its first
+//! letter, so that its case does not matter.
 //!
 //! The submodule `attacks` tests that cross-site and unauthenticated requests are rejected, and
 //! `gaps` tests the list of tables with a gap. `pictures` takes the screenshots for the README.
@@ -74,6 +75,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     ] {
         browser.wait_for(selector, words).await;
     }
+    // The order's key is an `<img>` tag, which the page must show as text.
     assert_eq!(browser.evaluate("document.images.length").await, 0, "a key has become HTML");
 
     // Each chart has a line (the SVG path command `L`), or a dot (`h0`) if it has only one point.
@@ -90,7 +92,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // The filter hides every event that does not match.
     browser.evaluate("document.querySelector('#filter').focus()").await;
     browser.type_text("a-1").await;
-    wait_until("nothing but what is chosen", async || {
+    wait_until("only the event that matches the filter", async || {
         let events = browser.text("#events ol").await?;
         (events.contains("a-1") && !events.contains("acknowledged")).then_some(())
     })
@@ -102,7 +104,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // Empty the event list by selecting an outcome that no event has. While a trace is shown, the
     // list must not say "No matching events".
     browser.evaluate("document.querySelector('#outcome').value = 'refused'").await;
-    wait_until("no note below the trace", async || {
+    wait_until("an empty event list without a message", async || {
         browser.text("#events ol").await.filter(String::is_empty)
     })
     .await;
@@ -110,7 +112,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // The page must fit the width of a phone, 400 pixels.
     browser.resize(400, 800).await;
     let width = browser.evaluate("document.documentElement.scrollWidth").await;
-    assert_eq!(width, 400, "it scrolls sideways");
+    assert_eq!(width, 400, "the page is wider than the screen");
 
     // A hidden page sends no request, and sends one as soon as it is visible again. The script sets
     // `document.hidden`, and returns the number of requests that this causes.

@@ -2,7 +2,7 @@
 //! RabbitMQ. An event that RabbitMQ returns or rejects must not hold up other keys or the other
 //! sink.
 //!
-//! `insert` gives an event the type `happened`. In the status, `sinks[0]` is `events` and
+//! `database.insert` gives an event the type `happened`. In the status, `sinks[0]` is `events` and
 //! `sinks[1]` is `tasks`.
 
 use serde_json::{Value, json};
@@ -61,7 +61,8 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     fixture.database.insert("order", "a", 3).await;
     relay.wait_state("halted").await;
 
-    // The other keys continue at both brokers, but event 1 waits behind event 0.
+    // The other keys continue at both brokers, so wait for event 2 in RabbitMQ and event 3 in
+    // Kafka. Event 1 stays behind event 0.
     let mut reader = RabbitReader::new(&fixture.rabbit, &["payments"]).await;
     reader.read_until("the other key", |read| !read.is_empty()).await;
     Reader::new(&fixture.topics).read_count(1);
@@ -82,7 +83,7 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     // The slot must not be confirmed past the unroutable event 0, which is the first commit.
     assert!(
         fixture.database.confirmed().await < Some(first_commit_end),
-        "confirmed what was returned"
+        "the relay has confirmed the unroutable event"
     );
 
     fixture.rabbit.bind(EXCHANGE, "payments", "lost");
@@ -120,8 +121,9 @@ async fn a_full_queue_is_reported_as_blocked_and_resumes_when_drained(version: R
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
     // Only the first event fits into the queue, so the second commit must not be confirmed.
     let end = fixture.database.commit_end_lsns().await[1];
-    assert!(fixture.database.confirmed().await < Some(end), "confirmed what was refused");
+    assert!(fixture.database.confirmed().await < Some(end), "a nacked event is confirmed");
 
+    // Each read empties the full queue, which makes room for the next event.
     let mut small = RabbitReader::new(&fixture.rabbit, &["small"]).await;
     let end = fixture.database.wal_end().await;
     wait_until("all of the full queue's events", async || {

@@ -18,9 +18,8 @@ pub(super) async fn check(
     for table in &mut configured {
         let status = table.status(session, &config.source).await?;
         let error = status.error();
-        // Even without an error, there are two things to warn about: rows are overdue, or the table
-        // is the target of a logical replication subscription, in which case the relay
-        // moves none of its rows.
+        // Even without an error, there are two things to warn about. Rows may be overdue. Or a
+        // logical replication subscription may write the table, so that the relay moves no rows.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (error, delay) {
             (Some((cause, Some(fix))), _) => Finding {
@@ -48,6 +47,7 @@ pub(super) async fn check(
             continue;
         }
 
+        // Look for a row that has not failed, and has been due for over a minute.
         let sql = format!(
             "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
             name.sql()

@@ -80,6 +80,7 @@ impl Fixture {
 fn unread_wal_is_measured_from_the_received_position() {
     let mut fixture = Fixture::new(None);
     let unread = |report: SlotReport| report.unread_wal_bytes;
+    // The relay has received nothing yet, so all WAL after the slot's position is unread.
     assert_eq!(
         unread(fixture.report_at(5, sample_with_lag(7 * MIB))),
         Some(7 * MIB),
@@ -96,12 +97,12 @@ fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
     let mut requests_listing = |seconds, sample| {
         fixture.watcher.record_sample(Duration::from_secs(seconds), &sample).is_some()
     };
-    // The role lacks the privilege to list the files.
+    // The role lacks the privilege to list the files, so no listing is requested.
     assert!(
         !requests_listing(1, ServerSample { lists_wal: false, ..sample_with_lag(MIB) }),
         "they may not be listed"
     );
-    // The unconfirmed WAL predates the first sample, so only its file can date it.
+    // Some WAL was left unconfirmed before the first sample (look), so only its file can date it.
     assert!(requests_listing(2, sample_with_lag(MIB)), "before the first look something was left");
     // The end of the WAL moves backwards, as if another server had answered, so the watcher
     // discards its earlier samples. The slot has confirmed all WAL, so there is no WAL whose
@@ -110,7 +111,7 @@ fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
         !requests_listing(3, sample_with_lag(0)),
         "all is confirmed: another server's position, in truth"
     );
-    // This WAL was written between two samples, so its age is known.
+    // The watcher has seen this WAL appear between two samples, so it knows its age.
     assert!(!requests_listing(8, sample_with_lag(MIB)), "this was seen to come");
     // With a configured volume size, the size of the files is always needed.
     let mut sized = Fixture::new(Some(WalVolume::Size(MIB)));

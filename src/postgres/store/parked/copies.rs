@@ -35,8 +35,8 @@ const ERROR_CONTEXT: &str = "comparing `pgoutbox.parked` with the outbox tables"
 const RENUMBERED_LSN: Lsn = Lsn::ZERO;
 
 impl EpochHolder {
-    /// Returns a holder for the relay `slot`, which must be used only to read that relay's stored
-    /// events.
+    /// Returns a holder for the relay named `slot`. The result must be used only to read that
+    /// relay's stored events.
     #[must_use]
     pub fn for_reading_relay(&self, slot: &str) -> Self {
         Self { slot: slot.to_owned(), ..self.clone() }
@@ -137,7 +137,8 @@ impl EpochHolder {
         // function walks each queue backwards, so `is_tail` holds for a copy if every event
         // behind it is either a copy too, or will be streamed again. The first two
         // conditions of the `DELETE` require that the table's name still has the same OID, and that
-        // this session still owns the relay.
+        // this session still owns the relay. The local commit does not wait for a synchronous
+        // standby.
         let sql = format!(
             "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -238,7 +239,7 @@ impl EpochHolder {
 
     /// Visits the stored events before `position` in order, except halted ones. Some may have come
     /// from a backfill, and the slot can stream the same rows again, so the caller needs to
-    /// know these events to recognize their repeats.
+    /// know these events to recognize them in the stream.
     pub async fn for_each_event_before(
         &self,
         session: &SqlSession,
@@ -462,6 +463,7 @@ async fn for_each_event(
     sql: &str,
     mut visit: impl FnMut(&ParkedEvent) + Send,
 ) -> Result<(), Failure> {
+    // This sabotage hides all stored events, so that their rows are sent again.
     if sabotage::active(Fault::IgnoreCopies) {
         return Ok(());
     }

@@ -75,8 +75,8 @@ impl FilterParameters {
         let [ids, key, to, cause, table] =
             [0, 1, 2, 3, 4].map(|offset| format!("${}", first_parameter + offset));
         // A RabbitMQ destination is stored as `exchange X, routing key Y` or `default exchange,
-        // routing key Y`, and `to` may name either part. 14 is the length of `, routing key
-        // `.
+        // routing key Y`, and `to` may name either part. 14 is the length of the SQL string
+        // ', routing key '.
         format!(
             "({ids}::text[] IS NULL OR id = ANY ({ids}))
              AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {QUALIFIED_TABLE_SQL} = ANY ({table}))
@@ -253,7 +253,8 @@ pub async fn skip(
 }
 
 /// Prepares a retry of the events that match `filter`, and returns the first place of each queue
-/// that has one. Dead and skipped events are parked again, but only if the filter names their IDs.
+/// with a matching event. Dead and skipped events are parked again, but only if the filter names
+/// their IDs.
 pub async fn requeue(
     session: &SqlSession,
     holder: &EpochHolder,

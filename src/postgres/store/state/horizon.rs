@@ -187,6 +187,7 @@ impl State {
         let entry = self.entry(oid)?;
         let stored = entry.horizon.as_ref()?;
         let expects_receipts = self.registry.receipts.is_some();
+        // A table that is polled by a status column (`mark`) cannot be audited.
         let is_valid = expects_receipts
             && entry.mark.is_none()
             && entry.filter == stored.filter

@@ -26,6 +26,7 @@ impl Parker {
     /// Starts the retries that are due. Held events are sent at once, and stored ones are first
     /// requested from the store.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
+        // The parker sets `may_retry` whenever something has changed that may allow a retry.
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {
             return;

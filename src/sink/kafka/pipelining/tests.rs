@@ -120,6 +120,7 @@ fn an_old_record_interrupts_pipelining_until_a_recent_one_is_delivered() {
     assert_eq!(partition.release(BatchLimit::ONE_RECORD), [3]);
     partition.deliver(&[3]);
 
+    // Event 6 is held too, because it must not overtake the held events 4 and 5.
     assert!(partition.submit(&[NOW]).is_empty(), "it would overtake held events");
     // The recent event 3 is delivered, so several batches are allowed again, and the limit no
     // longer applies.
@@ -139,6 +140,7 @@ fn an_event_that_the_client_refuses_stays_held() {
 
 #[test]
 fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
+    // Event 0 is delivered with a real offset, which shows that this broker does not omit offsets.
     for offset in [INFERRED_OFFSET, UNKNOWN_OFFSET] {
         let mut partition = PartitionFixture::after_first_event(NOW);
         partition.submit(&[NOW; 2]);
@@ -153,6 +155,8 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
 fn a_broker_that_omits_offsets_is_trusted_but_an_inferred_delivery_is_not() {
     let mut partition = PartitionFixture::new(ProducerExpiry::KAFKA_DEFAULT);
     partition.submit(&[NOW]);
+    // The first event is sent alone, so its delivery cannot be inferred. Its report therefore shows
+    // that this broker omits offsets.
     assert_eq!(partition.report(0, UNKNOWN_OFFSET), DeliveredAtUnknownOffset);
     partition.submit(&[NOW; 2]);
     assert_eq!(partition.report(1, UNKNOWN_OFFSET), DeliveredAtUnknownOffset);

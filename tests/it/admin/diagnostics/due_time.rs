@@ -22,10 +22,12 @@ async fn a_due_time_column_is_a_note_until_a_route_uses_it() {
     assert_no_warning(&settings, NOTE).await;
 
     let with_header = settings.with("routes", json!([{"headers": {"due": "${available_at}"}}]));
+    // `check` accepts the route without an error, and omits the note.
     assert_eq!(check(&with_header).await.findings("error"), [""; 0]);
     assert!(!has_note(&with_header).await);
 }
 
+/// Whether `check` points out an ignored column in a *note*, a finding with the severity `ok`.
 async fn has_note(settings: &Settings) -> bool {
     check(settings).await.findings("ok").iter().any(|line| line.contains("which the relay ignores"))
 }

@@ -126,6 +126,7 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
     assert!(!statements(&output).concat().contains("users"), "{output}");
 
     // A role that writes to the outbox or owns it may be the application's, so nothing is revoked.
+    // That includes `pg_monitor`, for which `drop` otherwise prints a `REVOKE`.
     for change in ["GRANT INSERT ON outbox TO", "ALTER TABLE outbox OWNER TO"] {
         database.sql().run(&format!("{change} {role}; GRANT pg_monitor TO {role}")).await;
         let output = run_drop_ok(&database, &first, &["--dry-run"]).await;

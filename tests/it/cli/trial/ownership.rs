@@ -261,6 +261,7 @@ async fn init_after_a_printing_trial_reports_the_printed_rows_as_skipped_or_send
         stop_and_get_output(trial).await;
         database.insert("order", "a", 3).await;
 
+        // The configured relay takes the trial's publication name as well as its slot name.
         let settings = production.settings.clone().with("source.postgres.publication", "pgoutbox");
         let options = ["--url", &database.admin_url(), "--existing", existing];
         let init = Relay::command(&settings, "init", &options);

@@ -97,6 +97,7 @@ async fn parked_and_backfilled_events_are_exempt_after_a_revoked_grant(server: S
     outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
     outbox.insert(4, "order", "b").await;
     outbox.run_sql("ALTER PUBLICATION $name ADD TABLE outbox").await;
+    // The new route matches every event, including the parked ones.
     let relay = Relay::streaming(&settings.with("routes", json!([{"sink": "out"}]))).await;
     outbox.wait_for_query_value("SELECT count(*) FROM pgoutbox.parked", "0").await;
     outbox.wait_processed().await;

@@ -24,8 +24,8 @@ const RESTORE: &str = "ALTER TABLE pgoutbox.scheduled_outbox RENAME TO dumped;
     INSERT INTO pgoutbox.scheduled_outbox OVERRIDING SYSTEM VALUE SELECT * FROM pgoutbox.dumped;
     DROP TABLE pgoutbox.dumped";
 
-/// The key column is dropped and added again, before or after a restore. In both cases, `check`
-/// must report that the due row has lost its value.
+/// The column `aggregate_id` is dropped and added again, before or after a restore. In both cases,
+/// `check` must report that the due row has lost its value, even if a default has replaced it.
 async fn lost_values_are_found_next_to_a_restore(server: Server) {
     let drop = "ALTER TABLE pgoutbox.scheduled_outbox DROP aggregate_id";
     let add = "ALTER TABLE pgoutbox.scheduled_outbox ADD aggregate_id text";

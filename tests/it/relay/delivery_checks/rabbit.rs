@@ -3,8 +3,8 @@
 //! the messages in the queues.
 //!
 //! The *layout* is the standard set of queues: one for each of the workload's three aggregate
-//! types, which is also its name and routing key. In the *mixed* layout, they are a classic queue,
-//! a quorum queue and a stream.
+//! types. The type is both the queue's name and its routing key. In the *mixed* layout, the queues
+//! are a classic queue, a quorum queue and a stream.
 //!
 //! The submodule `sabotaged` proves that the checker detects deliberate bugs in the handling of
 //! RabbitMQ's returns and nacks.
@@ -68,8 +68,8 @@ async fn killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// The relay detects a hanging broker by its missed heartbeats. A graceful stop closes the
-/// connection explicitly.
+/// The relay detects a hanging broker by its missed heartbeats. A broker that stops gracefully
+/// closes the connection explicitly.
 async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::from_pool(version).await;
     let fixture = Fixture::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
@@ -112,7 +112,7 @@ async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVe
         .await;
     report.assert_clean();
     let failed = relay.metric("pgoutbox_events_failed_total", /* labels */ &[]).await;
-    assert!(failed.is_some_and(|count| count > 0.0), "no nack came");
+    assert!(failed.is_some_and(|count| count > 0.0), "the queues have rejected no event");
 }
 
 /// Every event goes to a classic queue, a quorum queue and a stream at once, and counts as

@@ -28,6 +28,7 @@ async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
     let mut reader = Reader::new(&fixture.topics);
     for signal in ["TERM", "INT", "TERM"] {
         let mut relay = Relay::streaming(&fixture.settings).await;
+        // Wait for 200 more records, so that the signal arrives while the relay is delivering.
         reader.read_count(reader.records().len() + 200);
         relay.signal(signal);
         assert_eq!(relay.wait_exit().await.code(), Some(0));
@@ -92,7 +93,7 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     relay.signal("TERM");
     assert_eq!(relay.wait_exit().await.code(), Some(0));
     let took = begin.elapsed();
-    assert!(took >= Duration::from_secs(2), "gave up after {took:?}");
+    assert!(took >= Duration::from_secs(2), "stopped after {took:?}, within the grace period");
     let log = relay.whole_log();
     // The log field `again` counts the events that will be redelivered.
     assert!(log.contains("\"again\":3"), "{log}");

@@ -11,6 +11,7 @@ use super::deployment::run_successfully;
 use super::release::{Mode, Release};
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
+/// Rows are dated one day back, so that a test's retention finds them old enough to delete.
 const CREATE_TABLES: &str = "
     CREATE SCHEMA app;
     CREATE TABLE app.outbox (
@@ -156,14 +157,14 @@ impl Scenario {
             if !is_first_delivery {
                 continue;
             }
-            assert!(self.expected.contains_key(n), "event {n} was excluded");
+            assert!(self.expected.contains_key(n), "event {n} must not be delivered");
             let previous = newest_by_key.insert(&self.expected[n], n);
             assert!(previous.is_none_or(|earlier| earlier < n), "event {previous:?} overtook {n}");
         }
 
         let duplicates = self.delivered.len() - seen.len();
         eprintln!("{duplicates} duplicates among {} events", seen.len());
-        assert!(duplicates <= max_duplicates);
+        assert!(duplicates <= max_duplicates, "more than {max_duplicates} duplicates");
     }
 }
 

@@ -70,7 +70,7 @@ struct SentRow {
     index: usize,
     bytes: usize,
     sent_at: Instant,
-    /// Whether a rejection of this row is acceptable; see [`RowState`].
+    /// Whether a rejection of this row leaves its key complete; see [`RowState`].
     is_optional: bool,
 }
 
@@ -288,9 +288,9 @@ impl KeyBatch {
             ResendResult::Acknowledged { concurrency } => {
                 pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            // `pauses_key` is set if the receiver may deduplicate. The rejection is then stored, so
-            // that the row is not sent again after a restart. See `JobRange::add_rejection` for the
-            // reason.
+            // If the receiver may deduplicate, the core withholds the key's later events after a
+            // rejection (`pauses_key`). The rejection is then stored, so that the row is not sent
+            // again after a restart. See `JobRange::add_rejection` for the reason.
             ResendResult::Rejected(..) if outcome.pauses_key => {
                 if replay.key().ordering_key.is_some()
                     && let Some(row) = replay.rows().get(sent.index)
@@ -327,6 +327,7 @@ impl KeyBatch {
         }
     }
 
+    /// Records that `destination` has acknowledged a live event of the key.
     pub(super) fn on_live_ack(&mut self, ordering_key: u64, destination: &str) {
         if let Some(replay) = self.replay_mut(ordering_key) {
             replay.on_live_ack(destination);
@@ -342,7 +343,8 @@ impl KeyBatch {
     fn settle(&mut self, key: i64, range: &mut JobRange, now: Instant) {
         let Some(replay) = self.replays.get_mut(&key) else { return };
         if let Some(attempt) = range.settle_rows(replay) {
-            // Only the first failure of a wait is logged.
+            // The wait reason tells the operator why the job makes no progress. While it is set,
+            // further failures are not logged.
             if !range.has_wait_reason() {
                 warn!(failure = %attempt.failure, "cannot resend events; retrying");
             }

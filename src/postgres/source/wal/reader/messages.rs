@@ -4,10 +4,9 @@
 //! for the relay. Updates, deletes and truncations are ignored or halt the relay, as configured. A
 //! row of an unknown table that could be an outbox is never skipped without a catalog lookup.
 //!
-//! The reader's `subscription` holds the session's
-//! settings and tables. Once `halted` is set, the session reads nothing more. An open transaction
-//! is `announced` once its `Begin` is queued for the relay, and its `ordinal` is the number of its
-//! next event.
+//! The reader's `subscription` holds the session's settings and tables. Once the reader's `halted`
+//! is set, the session reads nothing more. An open transaction is `announced` once its `Begin` is
+//! queued for the relay, and its `ordinal` is the number of its next event.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,7 +190,8 @@ impl Reader {
         // A non-transactional message arrives even if its transaction is rolled back, and no commit
         // could confirm it.
         self.metrics.changes_ignored.with_label_values(&["message"]).inc();
-        // `held_back` counts the warnings that the rate limit has suppressed.
+        // `held_back` counts the warnings that the rate limit has suppressed. It is logged under
+        // two names, because earlier releases had the field `held_back`.
         if let Some(held_back) = self.warn_limit(NO_RELATION, "message").admit(Instant::now()) {
             let prefix = &event.shape.table;
             warn!(
@@ -343,6 +343,7 @@ impl Reader {
         if policy == OnOperation::Ignore && !is_first_update {
             return;
         }
+        // `held_back` is logged under two names, as in `on_logical_message`.
         if let Some(held_back) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
             warn!(%table, operation, held_back, suppressed = held_back, "only inserts are events; this change is ignored");
         }

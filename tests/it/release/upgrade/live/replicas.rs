@@ -57,8 +57,9 @@ fn cases() -> Vec<(Release, Mode)> {
     cases
 }
 
-/// Only the release ever runs `init`. The current binary lacks a route, so it leaves parked events
-/// that the release must deliver in order after the rollback.
+/// Only the release ever runs `init`. The current binary has no route for the event type
+/// `unmatched`, so it leaves parked events that the release must deliver in order after the
+/// rollback.
 async fn replace_binary_and_roll_back(mut scenario: Scenario) {
     scenario.init(&scenario.released_settings(), &[]);
     assert_role_cannot_run_ddl(&scenario).await;
@@ -70,6 +71,8 @@ async fn replace_binary_and_roll_back(mut scenario: Scenario) {
     let mut new = start_standby(&new_settings).await;
     scenario.insert_events("outbox", "live", 1..=10).await;
     scenario.wait_delivered(&mut old).await;
+    // The release writes no entry, so the standby knows of no active instance and cannot forward a
+    // request. It must still be ready for a rollout.
     let status = new.status().await.unwrap();
     assert!(status["active"].is_null(), "{status}");
     assert_eq!(new.get("/readyz?rollout").await.unwrap().0, 200);
@@ -93,6 +96,7 @@ async fn replace_binary_and_roll_back(mut scenario: Scenario) {
     // A killed instance leaves its entry behind.
     scenario.stop(new_standby, "KILL").await;
     scenario.stop(new, "TERM").await;
+    // The current binary must not have delivered any of the parked events 21 to 26.
     assert_eq!(scenario.delivered.iter().max(), Some(&20));
     scenario.insert_events("outbox", "live", 27..=36).await;
     scenario.wait_delivered(&mut old).await;
@@ -111,6 +115,7 @@ async fn reload_beside_release(mut scenario: Scenario) {
 
     let reloads = small_unless_soak(5_u32, 20);
     for round in 1..=reloads {
+        // Another window size gives each reload a change to apply.
         settings = settings.with("source.postgres.window", json!({"events": 1000 + round}));
         if round == reloads {
             scenario.insert_events("outbox2", "live", 1001..=1010).await;

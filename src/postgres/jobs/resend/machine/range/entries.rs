@@ -6,7 +6,7 @@
 //! events, without the later ones.
 //!
 //! `self.layout` belongs to the stored cursor, whereas the `layout` of one of `self.tables`
-//! describes that table as it is now.
+//! describes that table as it is now. The first of `self.tables` is the current table.
 
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
@@ -98,8 +98,8 @@ impl JobRange {
         if !self.job.only
             && let Some(table) = &self.layout.table
         {
-            // `rerouted` is set if the routes changed while keys were partly sent. Their former
-            // destinations may then lack events too.
+            // `layout.rerouted` is set if the routes changed while keys were partly sent. Their
+            // former destinations may then lack events too.
             if self.layout.rerouted.is_some() {
                 list.add(self.table_entry(table, IncompleteCause::Rerouted));
             }

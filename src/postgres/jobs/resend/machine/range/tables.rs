@@ -141,7 +141,8 @@ impl JobRange {
         self.layout.routes.clear();
         self.layout.rejected.clear();
         self.layout.rerouted = None;
-        // `key` is the unfinished key at the cursor, and `missing` lists its unacknowledged events.
+        // `layout.key` is the unfinished key at the cursor, and `layout.missing` lists its
+        // unacknowledged events.
         self.layout.key = None;
         self.layout.missing.clear();
         self.last_begun_key = None;
@@ -152,8 +153,8 @@ impl JobRange {
         };
 
         let progress = &mut self.job.progress;
-        // This value of `started` lies before the table's first key. Such pairs are ordered by
-        // table name, and then by key.
+        // `progress.started` is a pair of a table name and a key, and is compared in that order.
+        // `nothing_started` lies before the table's first key.
         let no_key = None;
         let nothing_started = (table.name.sql(), encode_last_key(no_key));
         progress.started = match progress.started.take() {
