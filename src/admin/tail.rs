@@ -32,6 +32,7 @@ pub struct Tail {
 /// Starts to read. If `unconfirmed` is set, it starts at the relay's first unconfirmed event, and
 /// otherwise it reads only new events.
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
+    // A relay is identified by the name of its slot.
     let relay_to_follow = if unconfirmed { config.source.slot.clone() } else { None };
     if unconfirmed && relay_to_follow.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
@@ -74,8 +75,8 @@ async fn stream_from_temporary_slot(
     slot_to_copy: Option<String>,
 ) -> Result<Tail, Failure> {
     let settings = Settings::from_config(&config)?;
-    // For a start, a configured column that a table lacks is only a warning, because older rows in
-    // the WAL may have it.
+    // With `PreflightPurpose::Start`, a configured column that a table lacks is only a warning,
+    // because older rows in the WAL may have it.
     let (report, _) = preflight(&config, &settings, PreflightPurpose::Start).await?;
     if let Some(failure) = report.first_error() {
         return Err(failure);

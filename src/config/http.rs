@@ -66,6 +66,7 @@ pub(super) fn parse_http(field: &Field<'_>) -> Result<HttpSettings, ConfigError>
     }
     let fields = field.map_with_keys(&["listen", "token", "show_payloads", "tls"])?;
     let token = fields.read("token", Field::bearer_token)?;
+    // `choice` also accepts the other spellings of a boolean, such as `yes`.
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |field| field.choice(&yes_no))?;
     // In a pod, probes connect to the pod's address, but CLI commands and `kubectl port-forward`

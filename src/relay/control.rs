@@ -36,7 +36,7 @@ const MAX_QUEUED_REQUESTS: usize = 4;
 /// never does.
 const RETRY_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// When the waiting events at these places are expected to be retried.
+/// The time at which each waiting event is expected to be retried, by the event's place.
 pub type RetryTimes = BTreeMap<Place, Timestamp>;
 
 /// What an operator asks of the relay.

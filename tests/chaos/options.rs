@@ -76,8 +76,8 @@ fn parse_seeds(list: &str) -> Result<Vec<u64>> {
     Ok(seeds)
 }
 
-/// Selects actions by a comma-separated list of names, groups and `all`. An item that begins with
-/// `-` removes its actions.
+/// Selects actions by a comma-separated list. Each item is an action's name, an [`Action::group`]
+/// or `all`. An item that begins with `-` removes its actions.
 fn select_actions(list: &str) -> Result<Vec<&'static Action>> {
     let mut selected: Vec<&Action> = Vec::new();
     for item in list.split(',') {
@@ -90,6 +90,7 @@ fn select_actions(list: &str) -> Result<Vec<&'static Action>> {
             .into());
         }
 
+        // The item's actions are removed in either case, so that none is listed twice.
         selected.retain(|action| !matches(action));
         let is_exclusion = item.starts_with('-');
         if !is_exclusion {

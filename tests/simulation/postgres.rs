@@ -25,7 +25,7 @@
 //! | `Read(n)`, `Flush` | The relay reads up to n messages or rows, or stores its position |
 //! | `RunSink`, `RunStore`, `Run` | The sink, the store or every component does its pending work |
 //! | `Wait(n)` | n milliseconds pass |
-//! | `Failover(n, has_slot)` | Promotes a standby that lacks n WAL records |
+//! | `Failover(n, has_slot)` | Promotes a standby that lacks n WAL records, and may lack the slot |
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -88,7 +88,8 @@ fn a_seed_determines_the_trace() {
     let other_thread = thread::spawn(traces);
     let own_traces = traces();
     assert_eq!(own_traces, other_thread.join().unwrap());
-    // A trace is a hash of all that happened, so nearly every seed must give a different one.
+    // `Summary::trace` is a hash of all that happened, so nearly every seed must give a different
+    // one.
     assert!(HashSet::<u64>::from_iter(own_traces).len() > 45);
 }
 

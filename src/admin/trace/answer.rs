@@ -184,8 +184,8 @@ impl TracedEvent {
             next_step: Some(format!("`{WAIT}`; if that times out, `{STATUS}` shows the cause")),
             ..self
         };
-        // `waiting` counts the matching events that are held after a rejection, and `events` counts
-        // those in flight.
+        // `ParkedAnswer::waiting` counts the matching events that are held after a rejection, and
+        // `ParkedAnswer::events` counts those in flight.
         match (in_memory, gap) {
             (Some(found), _) if found.waiting > 0 => event.with_state(
                 EventState::InFlight,

@@ -22,8 +22,8 @@ const MAX_CLOCK_SKEW_MS: i64 = 600_000;
 /// How many unmatched records to collect before looking up their rows.
 const LOOKUP_BATCH_SIZE: usize = 500;
 
-// Besides the ID header, `verify` extracts two headers from each record into `extra_headers`, where
-// an absent one is `None`.
+// Besides the ID header, `verify` extracts two headers from each record into
+// `TopicRecord::extra_headers`, where an absent one is `None`.
 /// The index of the extra header that `resend` adds.
 const RESENT_HEADER_INDEX: usize = 0;
 /// The index of the extra header in which a dead letter names its original topic.
@@ -51,12 +51,12 @@ impl Comparison<'_> {
     ) -> Result<(), Failure> {
         let Some(logs) = self.logs.get(&topic.sink).cloned() else { return Ok(()) };
 
-        // `--since` refers to the rows' creation times. The records before it can be skipped only
-        // if their timestamps are comparable with those times, which is not the case if a
-        // route takes the timestamp from another column.
+        // `--since` refers to the rows' creation times. Earlier records can be skipped only if
+        // their timestamps are comparable with those times, which is not the case if a route takes
+        // the timestamp from another column.
         let since = if self.has_comparable_timestamps { self.filter.since } else { None };
-        // A creation time in local time can be ahead of its record's timestamp, by up to
-        // `max_lead_micros`, so reading starts that much earlier.
+        // A creation time in local time can be ahead of its record's timestamp, by up to its
+        // table's `max_lead_micros`, so reading starts that much earlier.
         let lead_micros = self.tables.iter().map(|table| table.max_lead_micros).max().unwrap_or(0);
         let since = since.map(|since| (since.as_micros() - lead_micros) / 1000 - MAX_CLOCK_SKEW_MS);
         let spans = logs.spans(&topic.name, since).await?;
@@ -146,6 +146,7 @@ impl Comparison<'_> {
             // The report calls duplicates `copies`.
             RecordMatch::Duplicate => self.report.copies.add_record(topic, &record),
             RecordMatch::Unknown if self.is_in_compared_period(record.time) => {
+                // A record without an ID gets the identity 0, and no row is looked up for it.
                 self.unmatched_records.push((topic.clone(), record, identity.unwrap_or_default()));
             }
             RecordMatch::First | RecordMatch::Unknown | RecordMatch::OtherPass => {}
@@ -159,6 +160,7 @@ impl Comparison<'_> {
         topic: &ComparedTopic,
         record: &TopicRecord,
     ) -> bool {
+        // A topic is not compared if one of its routes sets no event ID header.
         let was_read =
             self.partitions.contains_topic(topic) && !self.topics_without_ids.contains(&topic.name);
         // An ordinary record is neither resent nor a dead letter.

@@ -189,9 +189,9 @@ impl<'a> VersionSource<'a> {
 
     /// Fetches the versions that were registered after the `known` ones, newest first.
     ///
-    /// If any are known, `update_hold` first receives the reason to hold the events, or `None`. An
-    /// encryption rule thus takes effect even if its version is unusable, or if a later request
-    /// fails.
+    /// Unless `known` is empty, this first calls `update_hold` with the reason to hold the events,
+    /// or with `None` if there is none. An encryption rule thus takes effect even if its version is
+    /// unusable, or if a later request fails.
     pub(super) async fn fetch_new_versions(
         self,
         subject: &str,
@@ -311,8 +311,8 @@ impl<'a> VersionSource<'a> {
     /// Finds the registered version that equals the local schema `file`, beginning with
     /// `candidate`, which is the pinned or latest version.
     ///
-    /// Unless the version is pinned, earlier versions are searched too. Otherwise, registering a
-    /// newer version would prevent the next start of a relay whose file is unchanged.
+    /// Unless the version is pinned, earlier versions are searched too. Without that search,
+    /// registering a newer version would prevent the next start of a relay whose file is unchanged.
     async fn find_version_matching_file(
         self,
         file: &AvroSchema,
@@ -344,9 +344,9 @@ impl<'a> VersionSource<'a> {
         .fix("register the file, and set `version` to its version"))
     }
 
-    /// Fetches another version of the subject of `newer`. Returns `None` after a permanent failure,
-    /// as when it was deleted or does not compile, and if the registry substitutes a version
-    /// from another context.
+    /// Fetches version `number` of the subject of `newer`. Returns `None` after any failure that is
+    /// not transient, as when that version was deleted or does not compile, and if the registry
+    /// substitutes a version from another context.
     async fn fetch_if_usable(
         self,
         newer: &SchemaVersion,

@@ -71,9 +71,9 @@ impl WalAges {
         }
     }
 
-    /// Drops the sample whose loss causes the smallest relative error. Without a sample, a position
-    /// can appear younger by up to the gap between the two neighboring samples, which matters
-    /// less the older the position is.
+    /// Drops the sample whose loss causes the smallest relative error. Once a sample is dropped, a
+    /// position can appear younger by up to the time between that sample's two neighbors, which
+    /// matters less the older the position is.
     fn drop_least_useful_sample(&mut self, now: Duration) {
         let samples = self.samples.make_contiguous();
         let relative_error = |window: &[(Duration, Lsn)]| match window {

@@ -71,7 +71,7 @@ impl WalGrowth {
     /// shows that a client is reading before `restart_lsn` first moves.
     ///
     /// A position before the previous one comes from another server, so the history is then
-    /// discarded.
+    /// discarded. It is also discarded if `now` is not after the previous sample's time.
     pub(super) fn add_sample(
         &mut self,
         now: Duration,

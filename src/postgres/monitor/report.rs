@@ -33,9 +33,11 @@ pub struct SlotReport {
     /// failed.
     #[serde(flatten)]
     pub lag: LagReport,
-    /// Whether the lag in seconds is only a lower bound, because that WAL predates the samples.
+    /// Whether the lag in seconds is only a lower bound, because the oldest unconfirmed WAL
+    /// predates the samples.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_lag_lower_bound: bool,
+    /// The current period in which the relay is behind the server and makes no progress, if any.
     #[serde(skip)]
     pub silence: Option<Silence>,
     /// The server's WAL position (`pg_current_wal_lsn()`).
@@ -250,7 +252,7 @@ pub struct SlotStatistics {
     /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
     pub wal_status: Option<String>,
     /// Bytes that can still be written before the slot may be lost; may be negative. `None` if
-    /// nothing limits that, or it is lost.
+    /// nothing limits the retained WAL, or the slot is already lost.
     pub safe_wal_size: Option<i64>,
     /// The age of `catalog_xmin` in transactions. Vacuum cannot remove catalog rows that were
     /// deleted since then. `None` for a lost slot, which holds nothing back.

@@ -40,11 +40,11 @@ pub(super) fn size_for(round_trip: Duration) -> usize {
 /// Returns the size that the buffer must have during the TCP handshake, which is the largest that
 /// [`size_for`] returns.
 ///
-/// The handshake fixes the unit in which windows are announced, the *window scale*. Linux derives
-/// it from the system's maximum unless the buffer has a size, and rounds every window up to it.
-/// With a unit of 1 KiB, the rounding would give back the space that each transaction below 1 KiB
-/// takes. The window would then never reach zero while the relay does not read, and the buffer
-/// would grow to that maximum.
+/// The handshake fixes the unit in which windows are announced, the *window scale*. Unless the
+/// buffer has a size, Linux derives that unit from the system's maximum. It rounds every window up
+/// to a multiple of the unit. With a unit of 1 KiB, a transaction below 1 KiB would therefore not
+/// shrink the window. The window would then never reach zero while the relay does not read, and the
+/// buffer would grow to the system's maximum.
 pub(super) fn handshake_size() -> usize {
     size_for(Duration::MAX)
 }
@@ -94,6 +94,7 @@ mod tests {
 
     #[test]
     fn the_buffer_grows_with_the_round_trip_but_stays_far_below_the_maximum() {
+        // With a system maximum of 32 MiB, `GROWTH_FACTOR` limits the size to 2 MiB.
         let size = |micros| size_within(Duration::from_micros(micros), 32 << 20);
         assert_eq!(size(20), MIN_WINDOW_BYTES);
         assert_eq!(size(2_000), 800_000);

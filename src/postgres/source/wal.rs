@@ -333,9 +333,9 @@ impl Wal {
         let report = self.link.report.lock();
         Health {
             server_position: report.received.into(),
-            // `log` has the end of the WAL and the WAL budget, by which the core decides to park
-            // events. It is withheld while the publication omits a table, because the
-            // slot then stands still, and parking would free no WAL.
+            // `Health::log` has the end of the WAL and the WAL budget, by which the core decides to
+            // park events. It is withheld while the publication omits a table, because the slot
+            // then stands still, and parking would free no WAL.
             log: if permit.coverage_gap.is_none() { *self.link.retained_wal.lock() } else { None },
             gap: permit.coverage_gap.clone(),
             // A stall is a problem that has kept the reader blocked for a while, or else the
@@ -437,6 +437,8 @@ impl Wal {
         }
     }
 
+    /// Waits for the reader's result. Returns `Ok` if that was already received, or if the thread
+    /// has ended without one.
     async fn wait_for_reader(&mut self) -> Result<(), Failure> {
         let Some(ended) = &mut self.ended else { return Ok(()) };
         let outcome = ended.await.unwrap_or(Ok(()));

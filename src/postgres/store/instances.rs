@@ -76,12 +76,16 @@ struct InstancesReading {
     epoch: i64,
     /// Whether any process holds the slot or the lease.
     is_stream_held: bool,
+    /// The JSON in the row of entries.
     entries: Option<String>,
+    /// The JSON in the row of forwarded requests.
     request: Option<String>,
     now_micros: i64,
 }
 
 impl InstancesReading {
+    /// Returns the row of entries as it was read. A write succeeds only if the row is still the
+    /// same.
     fn version(&self) -> ExtraRowSnapshot<StoredEntries> {
         ExtraRowSnapshot::new(self.entries.as_deref())
     }
@@ -110,8 +114,8 @@ impl InstanceFollower {
         }
     }
 
-    /// Allows exchanges. Until the relay has stored state, their table or its columns may not
-    /// exist.
+    /// Allows exchanges. Until the relay has stored state, `pgoutbox.relay` or the columns that an
+    /// exchange needs may not exist.
     pub fn enable(&self) {
         self.state.lock().is_enabled = true;
     }
@@ -164,6 +168,8 @@ impl InstanceFollower {
             if has_kept_lease {
                 lease::release(&session, &forwarder.slot).await?;
             }
+            // With the role `Gone`, the write removes the entry. It is repeated if the row or the
+            // epoch has changed since the read.
             while let Some(reading) = self.read(&session).await? {
                 if self.write_own_entry(&session, &reading).await? {
                     break;
@@ -236,6 +242,7 @@ impl InstanceFollower {
             return Ok(true);
         }
 
+        // Remove the entries that are not in the roster, or all of them if there are too many.
         let is_listed = |process: &str| others.iter().any(|other| other.process == process);
         entries.retain(|process, _| others.len() < MAX_OTHER_ENTRIES && is_listed(process));
         if let Some(entry) = own_entry {
@@ -270,6 +277,7 @@ impl InstanceFollower {
         let mut entry = self.channel.own_entry();
         entry.epoch = reading.epoch;
         entry.is_active = self.current_holder(reading.epoch).is_some();
+        // The report has what only the active instance knows, such as the parked events.
         if !entry.is_active {
             entry.report = None;
         }

@@ -1,5 +1,6 @@
-//! Defines how `/alerts` and `/status` show an alert rule and its state, and lists the receivers
-//! of alerts that fail. The tasks that evaluate the rules and notify the receivers fill these in.
+//! Defines how `/alerts` and `/status` show an alert rule and its state, and lists the alert
+//! receivers that cannot be notified. The tasks that evaluate the rules and notify the receivers
+//! fill in these types.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

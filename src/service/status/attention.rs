@@ -93,6 +93,8 @@ pub fn list_attention(status: &StatusSnapshot) -> Vec<Attention> {
     }
 
     let AttentionList(mut entries) = list;
+    // Entries of equal severity rank in the order of `ProblemKind`, and those without a kind come
+    // last.
     entries.sort_by_key(|it| (it.section, Reverse(it.severity), it.kind.is_none(), it.kind));
     entries
 }
@@ -228,8 +230,8 @@ impl AttentionList {
         }
     }
 
-    /// Adds the blocked destinations whose failure no obstacle has, unless a pause or an outage of
-    /// their sink explains it.
+    /// Adds the blocked destinations. It omits those whose failure also belongs to an obstacle, and
+    /// those that a pause or an outage of their sink explains.
     fn add_blocked_destinations(&mut self, relay: &RelayStatus) {
         let obstacle_failures =
             StatedFailures::of(relay.failing_obstacles().map(ObstacleStatus::failure));
@@ -284,7 +286,8 @@ impl AttentionList {
         }
     }
 
-    /// Adds the gaps, except for the most urgent one if a problem already describes it.
+    /// Adds the gaps that no running backfill is closing. The most urgent one is omitted if a
+    /// problem already describes it.
     fn add_gaps(&mut self, status: &StatusSnapshot) {
         let has_problem = status.problems.iter().any(|problem| problem.kind == ProblemKind::Gap);
         let gaps = RankedGaps::outside_backfill(&status.monitor);
@@ -332,7 +335,7 @@ impl AttentionList {
     }
 
     /// Adds the entries of the active instance. If this instance has found the same condition, its
-    /// own entry is newer, and is kept.
+    /// own entry is newer, and is kept unless the condition is a sink's outage.
     fn add_active_instance(&mut self, active: &ActiveStatus) {
         for entry in &active.attention {
             let entry = entry.clone().of_active_instance(&active.name);

@@ -33,8 +33,7 @@ impl Shared {
                             && is_new
                         {
                             // If the sink had used a topic of this name before, that topic was
-                            // deleted with its records. `on_created`
-                            // notes the loss.
+                            // deleted with its records. `on_created` notes the loss.
                             known.lock().on_created();
                         }
                         Lookup::Pending

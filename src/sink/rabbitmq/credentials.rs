@@ -76,6 +76,8 @@ impl Credentials {
         secret: &Secret,
         error_context: &AmqpErrorContext,
     ) -> bool {
+        // Only a JSON Web Token is tested, or a password from a file or a command once
+        // `MIN_PASSWORD_LIFETIME` has passed. Any other secret counts as valid.
         let is_old_password = self.connector.rotating_password().is_some()
             && self.logged_in_at.elapsed() >= MIN_PASSWORD_LIFETIME;
         if !is_jwt(secret) && !is_old_password {
@@ -122,9 +124,9 @@ async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Resu
         return Err(Failure::fixable("the new password is not a JSON Web Token with an expiry"));
     }
 
-    // The broker closes a connection whose new token it rejects, although the old one may still be
-    // valid. Any other failure of the test, such as a connection limit, must not prevent the
-    // renewal.
+    // Try the new token in a test login first. If the broker rejected it in the update, it would
+    // close the connection, although the old token may still be valid. Any other failure of the
+    // test login, such as a connection limit, must not prevent the renewal.
     let login = credentials.connector.test_login(&credentials.server, &token, error_context).await;
     if let Err(failure) = login
         && is_access_denied(&failure)

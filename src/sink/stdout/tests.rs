@@ -176,6 +176,7 @@ async fn lines_are_written_in_order_and_then_acknowledged() {
     }
     sink.end_batch();
 
+    // One permit is enough, because the three lines are written together.
     permits.send(()).unwrap();
     let reports = reports_until(&mailbox, |report| acknowledges(report, 2)).await;
     assert!((0..3).zip(&reports).all(|(id, report)| acknowledges(report, id)), "{reports:?}");
@@ -249,5 +250,6 @@ async fn stopping_does_not_wait_for_a_reader_beyond_the_grace_period() {
     let grace = Duration::from_secs(60);
     tokio::time::timeout(grace * 2, Box::new(sink).stop(grace)).await.expect("the stop hangs");
     assert!(began.elapsed() >= grace, "the reader got no grace period");
+    // Closing the pipe releases the writer thread, which has been blocked until now.
     drop(permits);
 }

@@ -93,7 +93,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
         () = faults => {}
     }
 
-    assert!(written.len() > 100);
+    assert!(written.len() > 100, "too few inserts were acknowledged");
     fixture.reader.read_until("every acknowledged row", |records| {
         records.len() >= written.len()
             && written.is_subset(&deduplicated_numbers(records).into_iter().collect())
@@ -154,7 +154,7 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     // Each `Certificates` is a CA with the given name, and a server certificate for the given host.
-    // The node starts with the first.
+    // The node starts with the certificate of the CA `tests`.
     let certificates = Certificates::new("tests", "127.0.0.1");
     let identity = certificates.pem_keystore();
     let other_certificates = Certificates::new("other", "127.0.0.1");
@@ -246,7 +246,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     // With a replication factor of 3 on a single node, `system_auth` has no quorum. The relay must
     // treat that as an outage, and not as a missing permission.
     let remove_quorum = "ALTER KEYSPACE system_auth WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}";
-    // Our own driver then waits for the schema to agree, which fails if it has to log in again.
+    // After this statement, the test's own Cassandra client waits for the nodes to agree on the
+    // schema. That fails if it has to log in again, so an error is only printed.
     if let Err(error) = fixture.keyspace.try_run(remove_quorum).await {
         eprintln!("{error}");
     }

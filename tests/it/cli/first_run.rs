@@ -146,6 +146,7 @@ async fn a_guessed_mapping_is_shown_and_runs_only_with_consent(server: Server) {
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let log = relay.whole_log();
     assert!(log.contains("id = Id, event_type = Type, payload = Content"), "{log}");
+    // Without consent, the relay must not have created a publication.
     let publications = database.sql().value("SELECT count(*) FROM pg_publication").await;
     assert_eq!(publications.as_deref(), Some("0"));
 
@@ -215,6 +216,7 @@ async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enabl
     assert_eq!(permanent.wait_exit().await.code(), Some(1));
     assert!(permanent.whole_log().contains("ALTER SYSTEM SET wal_level = logical"));
 
+    // With `--poll`, the trial needs no logical WAL.
     let mut polling = Relay::start_in_shell(&format!("{line} --poll"));
     polling.wait_for_log(&["reading", "by polling"]).await;
     database

@@ -132,6 +132,7 @@ fn a_variable_without_braces_is_reported_without_quoting_the_value() {
     let queue = rabbitmq(json!({"url": "amqp://127.0.0.1:1", "create": create}));
     assert_eq!(expect_one_problem(&queue, "warning")["fix"], "write `${exchange}`");
 
+    // Other commands, such as `init`, print the warning too, and still succeed.
     let init = Relay::command(&postgres("password", json!("$HUSH")), "init", &["--print"]);
     let warning = String::from_utf8(init.stderr).unwrap();
     assert!(init.status.success() && warning.contains("`source.postgres.password`"), "{warning}");
@@ -145,6 +146,7 @@ fn a_literal_dollar_sign_is_not_reported() {
         valid_settings().with("source.postgres.password", format!("${{file:{}}}", file.display())),
         // `${$}` is the escape for a literal dollar sign.
         valid_settings().with("source.postgres.password", "${$}HUSH"),
+        // One dollar sign is inside a word, and no name in upper case follows the other.
         valid_settings().with("source.postgres.password", "pa$SWORD!$x9z#"),
         // A shell runs the next two commands, and expands their variables.
         valid_settings().with("source.postgres.password_command", "cat $HOME/password"),
@@ -185,6 +187,7 @@ fn an_invalid_value_shows_what_to_write() {
         assert!(String::from_utf8_lossy(&shown.stderr).contains(advice), "{shown:?}");
     }
 
+    // `check` gives the advice too, here for a variable without braces as the database's URL.
     let checked = Relay::command(
         &valid_settings().with("source.postgres.url", "$DATABASE_URL"),
         "check",

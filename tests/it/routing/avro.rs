@@ -67,6 +67,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
 
     database.wait_parked([]).await;
     Relay::run_command_line(&settings, "pgoutbox wait");
+    // `verify` must find the encoded record of each row.
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete, "{report}");
 

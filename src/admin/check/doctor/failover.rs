@@ -80,7 +80,7 @@ pub(super) async fn check(
     } else {
         copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown))
     };
-    // These managers can copy a slot even if it is not a failover slot.
+    // These cluster managers can copy a slot even if it is not a failover slot.
     let is_copied_by_manager = is_copied
         && matches!(manager, Some(HostingPlatform::Patroni | HostingPlatform::CloudNativePg));
     let synchronized_standby_slots: Option<&str> = row.get(0);
@@ -130,7 +130,7 @@ fn split_brain(server: &StandbySlot) -> Option<Finding> {
 fn copy_finding(name: &str, standby: &StandbySlot) -> Finding {
     let subject = format!("slot `{name}`");
     let server = &standby.server;
-    // Promoting this standby may be known to lose the slot.
+    // `failover_problem` returns advice if promoting this standby is known to lose the slot.
     match (standby.failover_problem(name), standby.copy) {
         (Some(Advice { cause, fix }), _) => {
             Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)

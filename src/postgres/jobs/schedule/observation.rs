@@ -28,6 +28,7 @@ pub(super) struct Observation {
 pub(super) struct ObservedColumn {
     pub(super) name: String,
     pub(super) number: i16,
+    /// Whether this is one of the schedule table's own columns, such as `deliver_at`.
     is_own: bool,
     /// The constant default of the rows that are older than the column, as far as the catalog
     /// still shows it.
@@ -75,7 +76,7 @@ impl Observation {
             let numbers_between = (previous_new + 1..column.number).len();
             let has_unexplained_gap = is_renumbered && numbers_between > skipped.len();
             if self.was_added(column) && (old <= previous_old || has_unexplained_gap) {
-                // This column is newer than the record, and so are all later ones.
+                // This column was added after `recorded` was stored, and so were all later ones.
                 break;
             }
 

@@ -288,6 +288,7 @@ mod tests {
         for size in [1, 7, 4096, message.len()] {
             let Ok(Frame::Data(short)) = read_in_pieces(&message, size) else { panic!("dropped") };
             let Ok(Message::Logical(logical)) = Message::decode(short) else { panic!("not one") };
+            // For omitted content, `Err` holds its length.
             assert_eq!((&*logical.prefix, logical.content), (&b"outbox"[..], Err(50_000)));
         }
     }

@@ -49,6 +49,8 @@ impl Poller {
             // session reads them again, in order.
             self.must_reopen = true;
         } else if catalog.has_changed_columns_since(&self.catalog) {
+            // A migration has changed a configured column. Let the rows in flight be marked under
+            // the new column names, and request a new session.
             ledger.follow_renamed_columns(&catalog);
             self.must_reopen = true;
         }
@@ -161,7 +163,8 @@ impl Poller {
                 if polled.was_suspended() {
                     info!(table = %table.name, "polling of a suspended table has resumed");
                 }
-                // The error may also come from an earlier session.
+                // Clear the error in the table's pin. An earlier session may have stored it, so
+                // this is done even if no read has failed in this one.
                 if self.feed.ledger.state.pin_of(oid).is_some_and(|pin| pin.error.is_some()) {
                     self.feed
                         .ledger
@@ -247,6 +250,7 @@ impl Poller {
     /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same
     /// message and fix.
     pub(super) fn record_pin_error(&mut self, oid: u32, failure: &Failure) {
+        // The fix for a replaced table also says that its successor is waiting.
         let failure = self.replaced.extend_fix(oid, failure.clone());
         let state = &self.feed.ledger.state;
         let error = Some(state.describe_read_error(oid, &failure));

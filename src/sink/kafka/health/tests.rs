@@ -50,6 +50,7 @@ fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
 #[test]
 fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions() {
     let (mut health, at) = start();
+    // A partition counts as starved once it has waited for `PROGRESS_TIMEOUT`.
     for (time, verdict) in [(30, StallVerdict::Slow), (300, StallVerdict::Starved)] {
         // The partition has waited since the start, but its leader acknowledged another partition
         // two seconds ago.
@@ -62,10 +63,11 @@ fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions()
 
 #[test]
 fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
+    // With a full window, the socket timeout applies, and otherwise `PROGRESS_TIMEOUT`.
     for (is_full, timeout) in [(true, SOCKET_TIMEOUT_SECONDS), (false, 60)] {
         let (mut health, at) = start();
-        // The stall is reported every second, from when the leader counts as hanging until a
-        // replacement is requested.
+        // The stall is reported every second, from when the leader counts as hanging
+        // (`STALL_TIMEOUT`) until a replacement is requested.
         let replaced_at = (10..).find(|time| {
             health.on_stall(LEADER, seconds(*time), at(*time));
             if is_full {

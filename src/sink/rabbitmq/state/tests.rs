@@ -146,6 +146,7 @@ impl Model {
             }
             let mut actions = Vec::new();
             self.state.next_actions(self.now, &mut actions);
+            // The closure returns how many reports the mailbox has received in total.
             self.state.flush(|reports| {
                 self.mailbox.append(reports);
                 self.reports_taken + self.mailbox.len() as u64

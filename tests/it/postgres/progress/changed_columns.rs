@@ -103,6 +103,8 @@ async fn a_subquery_on_the_outbox_does_not_change_its_meaning(fixture: Fixture) 
 }
 
 async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture) -> ScenarioResult {
+    // The configuration names the column `type`, so dropping it below causes a column hold. Event 1
+    // misses the slot, and needs a backfill.
     fixture.name_event_type_column();
     fixture.admin_command(&["init"]);
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
@@ -144,8 +146,8 @@ async fn replace_and_confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     confirm_column(fixture).await
 }
 
-/// Starts a relay, applies the `former_columns` entry that it asks for, and expects only the wanted
-/// event.
+/// Starts a relay, and waits until it asks for a `former_columns` entry. Then fills in the column
+/// `wanted`, applies that entry, and expects only event 2.
 async fn confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     let mut relay = Relay::start(&fixture.settings);
     let printed_setting = |status: &Value| {
@@ -190,6 +192,7 @@ async fn a_leftover_entry_does_not_confirm_another_replacement(
     fixture.run_sql("UPDATE outbox SET wanted = (seq = 2)").await;
     fixture.set_source_option("tables", json!(["public.outbox"]));
     relay.reload(&fixture.settings);
+    // Wait until the stored column history has forgotten which column the entry confirmed.
     fixture.wait_for_stored_state(r#"registry::text !~ '"confirmed":'"#).await;
     fixture.set_source_option("tables", with_entry);
     relay.reload(&fixture.settings);
@@ -273,8 +276,8 @@ async fn a_swap_that_makes_the_condition_provably_false_skips_no_row(
     fixture
         .run_sql("UPDATE outbox SET unwanted = false; ALTER TABLE outbox ADD CHECK (NOT unwanted)")
         .await;
-    // With the selection's stored `scope` removed, the condition applies to every row, so the
-    // planner can refute it.
+    // A selection's `scope` limits its condition to the rows that existed when it was requested.
+    // Without one, the condition applies to every row, so the planner can refute it.
     fixture.run_sql(
         "UPDATE pgoutbox.relay SET epoch = txid_current(),
              resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'selections', '0', 'scope']

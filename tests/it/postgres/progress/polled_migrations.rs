@@ -24,6 +24,7 @@ async fn replaced_tables_are_drained_before_their_successors(
     fixture.admin_command(&["init"]);
     fixture.insert_event(1).await;
     replace_outbox(&fixture, "first_outbox").await;
+    // `pgoutbox wait` must fail, because event 1 is still unsent in the replaced table.
     expect_equal(&run_wait(&fixture, "0s").status.code(), &Some(1))?;
 
     fixture.insert_event(2).await;
@@ -57,6 +58,7 @@ async fn a_successor_waits_while_the_replaced_table_is_unreadable(
     fixture.insert_event(2).await;
 
     let mut relay = Relay::start(&fixture.settings);
+    // The fix lets the relay both read and mark the rows of the replaced table.
     let fix = wait_for_gap_fix(&mut relay, "GRANT UPDATE").await;
 
     // The relay cannot mark a locked row, so the replaced table stays in the backlog beside its
@@ -89,6 +91,7 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
     fixture.insert_event(2).await;
     let mut relay = fixture.start_relay().await;
     expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))?;
+    // Stop the relay only after the successor is no longer pinned.
     fixture
         .wait_for_stored_state(
             "registry #> ARRAY['tables', 'outbox'::regclass::oid::text, 'pin'] IS NULL",
@@ -113,6 +116,7 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
     let relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[3]).await?;
 
+    // The relay does not send event 1, so `pgoutbox wait` must fail and name its table.
     let output = run_wait(&fixture, "60s");
     assert!(!output.status.success(), "{output:?}");
     expect_equal(&String::from_utf8_lossy(&output.stderr).contains("public.replaced"), &true)
@@ -149,6 +153,7 @@ async fn replace_outbox(fixture: &Fixture, aside: &str) {
         .await;
 }
 
+/// Runs the `GRANT` statements that `fix` has between backticks.
 async fn run_grants(fixture: &Fixture, fix: &str) {
     for grant in code_spans(fix).iter().filter(|span| span.starts_with("GRANT")) {
         fixture.run_sql(grant).await;

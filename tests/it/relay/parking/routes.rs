@@ -41,7 +41,7 @@ async fn a_halting_route_confirms_nothing_until_the_event_is_skipped(server: Ser
     let end = fixture.database.commit_end_lsns().await[0];
     let assert_unconfirmed = async || {
         let confirmed = fixture.database.confirmed().await;
-        assert!(confirmed.is_none_or(|lsn| lsn < end));
+        assert!(confirmed.is_none_or(|lsn| lsn < end), "the halted event was confirmed");
     };
     let status_updates = 2;
     fixture
@@ -174,8 +174,10 @@ async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
     assert_eq!(letter.header("eventType"), Some("happened"));
     let header = |name| letter.header(name).unwrap_or_else(|| panic!("{name} in {letter:?}"));
     assert!(header("pgoutbox-code").contains("MSG_SIZE_TOO_LARGE"), "{letter:?}");
+    // The reason names the size limit that `REJECT_LARGE_EVENTS` sets.
     assert!(header("pgoutbox-reason").contains("2000 bytes"), "{letter:?}");
     assert!(header("pgoutbox-target").contains(&fixture.topics.name("order")), "{letter:?}");
+    // An LSN is written with a slash, as in `0/1B50E58`.
     assert!(header("pgoutbox-lsn").contains('/'), "{letter:?}");
     assert!(header("pgoutbox-attempts").parse::<u32>().unwrap() >= 1, "{letter:?}");
 }

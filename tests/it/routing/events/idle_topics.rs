@@ -31,7 +31,7 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     // Deliver the payload 0 to every topic, and wait for those records.
     fixture.insert_and_read(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
 
-    // Add partitions to one topic, and let the sink retire all of them.
+    // Add partitions to one topic, and let the sink retire all topics.
     fixture.topics.increase_partitions_to("t1", 4).await;
     wait_until("the new partitions", async || (fixture.topics.partitions("t1") == 4).then_some(()))
         .await;
@@ -55,7 +55,7 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
 
     // With four partitions, the key hashes to partition 2.
     assert_eq!(payloads("t1", 0), ["0"]);
-    assert_eq!(payloads("t1", 2), ["1", "2", "3", "4"], "the key has moved");
+    assert_eq!(payloads("t1", 2), ["1", "2", "3", "4"], "the key did not move to partition 2");
     for number in 2..=TOPIC_COUNT {
         assert_eq!(payloads(&format!("t{number}"), 0), ["0", "1", "2", "3", "4"]);
     }

@@ -32,18 +32,18 @@ async fn events_in_flight_are_returned_while_the_broker_blocks_the_connection(
     driver.recall_in_flight();
     driver.run_until("a reset", |driver| driver.resets == 1).await;
 
-    // The blocked sink accepts no events, so a second request causes no reset.
+    // The blocked sink accepts no events, so a second recall causes no reset.
     driver.recall_in_flight();
     driver.run_for(Duration::from_millis(300)).await;
     assert_eq!(
         (driver.in_flight_count(), driver.resets),
         (0, 1),
-        "nothing is taken, and nothing to give back"
+        "the blocked sink has accepted events, or has reset again"
     );
 
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
     driver.run_until_settled().await;
-    assert_eq!(driver.metrics.reconnects.get(), 0);
+    assert_eq!(driver.metrics.reconnects.get(), 0, "the sink has replaced its connection");
     assert_all_in_order(&rabbit, &["order"], 300, 100).await;
     driver.stop().await;
 }

@@ -1,6 +1,9 @@
 //! Tests how many Produce requests the Kafka sink sends, and how large they are. The fixture's
 //! `fill_connection` holds the broker's responses back until the client may send no further
 //! request. The events that are pushed next therefore wait together until `release_responses`.
+//!
+//! `Partition::create` takes the partition count and the settings of a new topic, and returns its
+//! partitions.
 
 use std::collections::BTreeMap;
 
