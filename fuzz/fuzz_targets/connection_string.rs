@@ -1,4 +1,5 @@
-//! Fuzzes the parser of PostgreSQL connection strings, which must neither panic nor reveal a password.
+//! Fuzzes the parser of PostgreSQL connection strings, which must neither panic nor reveal a
+//! password.
 
 #![no_main]
 

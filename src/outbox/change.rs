@@ -8,7 +8,7 @@ use crate::primitives::lsn::Lsn;
 /// The transaction that rows were committed in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// The 32-bit transaction ID, without the epoch.
+    /// The 32-bit transaction ID, without the wraparound count that an `xid8` has.
     pub xid: u32,
     /// LSN of the commit record.
     pub commit_lsn: Lsn,

@@ -47,7 +47,7 @@
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
 //! | `pause` | The paused sinks, and each relay's acknowledgement of them |
 //! | `instances`, `forwarding` | The entries of a relay's instances, and the requests that a standby passes to the active one |
-//! | `extra_row`, `orphans` | The rows of `pgoutbox.relay` that describe no relay, and those of them whose relays were dropped |
+//! | `extra_row`, `orphans` | The further rows of `pgoutbox.relay`, such as the one for pauses, and which of them no relay uses any more |
 //! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
 //! | `pending` | Counting and discarding the events that wait outside the outbox tables |
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |

@@ -209,8 +209,8 @@ pub fn may_skip(failure: &Failure) -> bool {
     failure.is_caused_by_event() || failure.error_code() == Some(UNMATCHED_CODE)
 }
 
-/// Returns the error code that assigns a failure to its failure group, or a generic code if it has
-/// none.
+/// Returns the error code by which events with this failure are grouped for retries and in the
+/// status. A failure without a code gets a generic one.
 pub fn grouping_code(failure: &Failure) -> String {
     failure.error_code().unwrap_or("refused").to_owned()
 }

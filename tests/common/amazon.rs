@@ -1,5 +1,5 @@
-//! Starts an emulator of Amazon SQS or SNS on loopback, with one FIFO queue or topic, and reads
-//! that with Amazon's SDK, boto3.
+//! Starts an emulator of Amazon SQS or SNS on loopback, with one FIFO queue or topic, and reads its
+//! messages with Amazon's SDK, boto3.
 //!
 //! ElasticMQ emulates SQS, including its order and deduplication. moto emulates SNS, but forgets a
 //! deduplication ID once its message has been read. Neither verifies signatures or enforces all of
@@ -132,6 +132,7 @@ impl Emulator {
 
 fn elasticmq_command(port: u16) -> Command {
     let mut java = installed_command("JAVA");
+    // These options reduce the JVM's use of CPU and memory.
     java.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xmx256m"]);
     // By default, ElasticMQ listens on every interface.
     java.arg("-Drest-sqs.bind-hostname=127.0.0.1");

@@ -178,7 +178,7 @@ fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
         && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
 
     // Kafka Connect's REST API has `error_code` in an error and `worker_id` in a status, and lists
-    // connectors as `["name", …]`. `server_environments` are Debezium Server's environment
+    // connectors as `["name", …]`. `contents.server_environments` has Debezium Server's environment
     // variables that were found without a connector class.
     let cause = if text.trim().is_empty() {
         "the input is empty".to_owned()

@@ -74,6 +74,7 @@ fn matcher<'a>(
     tables: &Tables,
 ) -> Result<impl Fn(&str) -> bool + 'a, String> {
     // Debezium matches its patterns against the whole of `schema.table.column`, and ignores case.
+    // The second regex from `compile_regex` would also match a part, and so is not used.
     let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
     // The full column name is unknown if the import had to guess the table, or if the table's name

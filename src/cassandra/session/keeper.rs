@@ -108,7 +108,8 @@ impl Keeper {
         self.lease.lock().await.release().await
     }
 
-    /// Stores `progress`, which renews the lease, and notes both in the ledger.
+    /// Stores `progress`, which renews the lease, and notes the progress and the time of the
+    /// renewal in the ledger.
     async fn save(&self, progress: Progress) -> Result<(), Failure> {
         let began = Instant::now();
         self.lease.lock().await.save(&progress).await?;

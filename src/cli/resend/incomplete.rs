@@ -38,8 +38,8 @@ impl ResendArgs {
         // entries that it should repair.
         for (options, mut covered_entries) in ResendOptions::plan_repairs(&entries) {
             let resend = async {
-                // `plan` returns `None` for options that select nothing, because they have neither
-                // a filter nor `all`. There is then nothing to resend.
+                // `jobs.plan` returns `None` for options that select nothing, because they have
+                // neither a filter nor `all`. There is then nothing to resend.
                 let Some(plan) = jobs.plan(&ResendOptions { rate: self.rate, ..options }).await?
                 else {
                     return Ok(());
@@ -56,10 +56,9 @@ impl ResendArgs {
                     break;
                 }
                 // The relay normally removes the entries that it has repaired. An entry for a whole
-                // table can be left over, because the shard that recorded it may no
-                // longer exist after a reshard. Remove those entries here, but only if all shards
-                // have taken part, because otherwise only part of the table was
-                // resent.
+                // table can be left over, because the shard that recorded it may no longer exist
+                // after a reshard. Remove such entries here, but only if all shards have taken
+                // part, because otherwise only part of the table was resent.
                 covered_entries.retain(|entry| entry.key.is_none() && has_all_shards);
                 jobs.dismiss(covered_entries).await?;
             }

@@ -80,6 +80,7 @@ impl FailedSession {
             return Ok(None);
         }
 
+        // Connect under the application name `pgoutbox timeline`, with the server's own timeout.
         let wal_sender_timeout = None;
         let mut connection =
             Connection::connect(settings, "pgoutbox timeline", wal_sender_timeout)?;

@@ -72,6 +72,7 @@ fn replay_scram(bytes: &[u8]) {
     // truncated one declares.
     let has_complete_message = |bytes: &[u8]| {
         let Ok(Some(header)) = Header::parse(bytes) else { return false };
+        // The declared length excludes the message's type byte.
         usize::try_from(header.len()).is_ok_and(|length| length < bytes.len())
     };
     while has_complete_message(&bytes) {

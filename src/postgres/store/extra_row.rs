@@ -1,9 +1,11 @@
-//! Reads and writes the *extra rows* of `pgoutbox.relay`, which describe no relay.
+//! Reads and writes the *extra rows* of `pgoutbox.relay`, which are neither relay rows nor state
+//! rows.
 //!
-//! An extra row has JSON in the column `polled`, and placeholders in the others, so a new kind
-//! needs no DDL. Its name, in the column `slot`, ends in `/state` like that of a state row, so that
-//! even an earlier release does not mistake it for a relay row. It does not depend on the server's
-//! identity, so it survives the restore of a dump.
+//! An extra row keeps its JSON in the column `polled`, where a state row has its checkpoint, and
+//! has placeholders in the other columns. A new kind of row therefore needs no DDL. Its name, in
+//! the column `slot`, ends in `/state` like that of a state row, so that even an earlier release
+//! does not mistake it for a relay row. The row does not depend on the server's identity, so it
+//! survives the restore of a dump.
 
 use std::fmt::Write as _;
 use std::marker::PhantomData;
@@ -107,8 +109,8 @@ impl<T: ExtraRowContent> ExtraRow<T> {
         Self { name_sql, content: PhantomData }
     }
 
-    /// Returns an SQL expression for the row's JSON as text. The row is converted to JSON first,
-    /// because the table of an earlier release may lack `polled`.
+    /// Returns an SQL expression for the row's JSON as text. The expression reads `polled` through
+    /// `to_jsonb`, because the table of an earlier release may lack that column.
     pub(super) fn content_sql(&self) -> String {
         let name = &self.name_sql;
         format!("(SELECT to_jsonb(relay) ->> 'polled' FROM pgoutbox.relay WHERE slot = {name})")
@@ -117,6 +119,7 @@ impl<T: ExtraRowContent> ExtraRow<T> {
     /// Creates the row if necessary, and locks it until the caller's transaction ends. `doing`
     /// describes the operation in error messages.
     pub(super) async fn lock(&self, session: &SqlSession, doing: &str) -> Result<(), Failure> {
+        // Insert an empty row unconditionally. If the row exists, the update locks it.
         let insert = self.insert_sql("NULL", "true");
         let sql = format!("{insert} ON CONFLICT (slot) DO UPDATE SET updated_at = now()");
         session.query(doing, &sql, &[]).await.map(drop)

@@ -20,6 +20,7 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
+/// A session's handle for writing the stored state, with a copy of that state as last written.
 #[derive(Debug)]
 pub struct StateOwner {
     pub holder: EpochHolder,
@@ -30,8 +31,8 @@ pub struct StateOwner {
     /// audit.
     pub discarded_receipts: DiscardedReceipts,
     state: State,
-    /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is
-    /// outdated.
+    /// The ID of the transaction that wrote `state`. If another transaction wrote the stored state,
+    /// `state` is outdated.
     writer_xid: i64,
     /// The IDs of the latest transactions that this owner has committed.
     transactions: OwnTransactions,

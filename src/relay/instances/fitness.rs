@@ -204,9 +204,11 @@ mod tests {
     fn a_fault_that_the_active_instance_lacks_makes_an_instance_worse_until_it_passes() {
         let mut history = tested_alone("typo");
         history.reconsider(&active_with(&["outage"]));
+        // The instance stays worse when its reference disappears.
         history.reconsider(&[]);
         assert!(history.must_yield(CONFIG, &[]));
 
+        // Once it has run a session, it no longer yields while no other instance is listed.
         history.record_session();
         assert!(matches!(history.fitness, Fitness::Worse(_)));
         assert!(!history.must_yield(CONFIG, &[]));
@@ -223,6 +225,7 @@ mod tests {
         history.reconsider(&outage);
         assert!(history.shares_outage());
 
+        // The active instance recovers during a test in which this one still finds the fault.
         history.reconsider(&healthy);
         history.record_test(faults("outage"), &outage, &healthy);
         assert_eq!(history.fitness, Fitness::Fit);

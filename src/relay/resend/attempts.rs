@@ -61,11 +61,11 @@ impl Attempts {
             false
         } else if failure.retry_after().is_some() {
             // `Retry-After` usually means a rate limit, which is no fault of the key. But it can
-            // also come with a server error that only this key causes, and retrying
-            // that forever would stall the other keys. So the key is blamed if only a few
-            // of the keys fail, and either the destination works or the failure is *in doubt*. That
-            // means that the receiver may have processed the event, which is true after
-            // a server error but not after a rate limit.
+            // also come with a server error that only this key causes, and retrying that forever
+            // would stall the other keys. So the key is blamed if only a few of the keys fail, and
+            // either the destination works or the failure is in doubt. A failure is *in doubt* if
+            // the receiver may have processed the event, which is true after a server error but not
+            // after a rate limit.
             few_keys_fail
                 && failing_keys < total_keys
                 && (destination_works || failure.is_in_doubt())

@@ -75,8 +75,8 @@ impl Scalar {
         }
     }
 
-    /// Rejects a decimal string that has two readings. It applies if the payload names the union
-    /// branch, as in `{"bytes": "09"}`.
+    /// Rejects a decimal string that has two readings. This check applies if the payload names the
+    /// union branch, as in `{"bytes": "09"}`.
     ///
     /// That syntax comes from Avro's JSON encoding, in which the string holds the decimal's raw
     /// bytes, and those may happen to be ASCII digits. The string is accepted as a number only

@@ -76,7 +76,7 @@ pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
-    // A JSON Schema needs no preprocessing, so the function only copies the text.
+    // A JSON Schema needs no preprocessing, so `str::to_owned` passes each text on unchanged.
     let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = index_documents(&parsed);
@@ -153,8 +153,9 @@ fn index_documents(parsed: &[(&str, Value)]) -> Documents {
     let root_folder = parsed.first().and_then(|(_, root)| absolute_id(root)?.rsplit_once('/'));
     let mut by_url = HashMap::new();
     for (name, document) in parsed {
-        // If the root has the `$id` `https://host/folder/a`, its `"$ref": "b"` asks for `https://host/folder/b`. The document named
-        // `b` must therefore be found under that URL too.
+        // If the root has the `$id` `https://host/folder/a`, its `"$ref": "b"` asks for
+        // `https://host/folder/b`. The document named `b` must therefore be found under that URL
+        // too.
         let sibling = root_folder.map(|(folder, _)| format!("{folder}/{name}"));
         let urls = [Some(document_url(name)), absolute_id(document).map(str::to_owned), sibling];
         for url in urls.into_iter().flatten() {

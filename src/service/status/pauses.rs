@@ -28,8 +28,8 @@ pub(super) fn unpaused_events(relay: &RelayStatus) -> u64 {
     relay.undelivered().saturating_sub(paused_events(relay))
 }
 
-/// Returns the status of the held and parked events, without those that a pause explains. Its size
-/// in bytes still includes them.
+/// Returns the status of the held and parked events, without those that a pause explains. The size
+/// in bytes still includes all parked events.
 pub(super) fn parked_without_pauses(relay: &RelayStatus) -> ParkedStatus {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !is_explained_by_pause(relay, obstacle));
@@ -49,7 +49,8 @@ pub(super) fn parked_without_pauses(relay: &RelayStatus) -> ParkedStatus {
         parked.keys += obstacle.keys.min(obstacle.parked);
         parked.waiting += obstacle.events.saturating_sub(obstacle.parked);
     }
-    // If the list is truncated, the omitted obstacles may belong to another sink.
+    // If the list of obstacles is truncated, the omitted ones may belong to sinks that are not
+    // paused. The sum could then be too low, so it is raised to the total less the paused events.
     if parked.more_obstacles > 0 {
         let remainder = relay.parked.events.saturating_sub(paused_events(relay));
         parked.events = parked.events.max(remainder);

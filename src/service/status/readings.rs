@@ -37,7 +37,7 @@ pub struct Readings {
     pub relay: RelayStatus,
     /// The monitor's latest report, even if it is outdated.
     pub monitor: SlotReport,
-    /// Whether this relay holds the slot.
+    /// Whether this is the active instance, which reads the source.
     pub is_active: bool,
     /// Whether the relay has run too briefly to tell that its sinks work.
     pub is_warming_up: bool,
@@ -100,9 +100,9 @@ impl Moment {
 }
 
 impl History {
-    /// Returns the readings at `now`, and remembers what the next call needs. `is_active` says
-    /// whether the relay holds the slot, and `failures` has the cumulative counts since the
-    /// relay started.
+    /// Returns the readings at `now`, and remembers what the next call needs. `failures` has the
+    /// cumulative counts since the relay started. The caller fills in the fields `reload` and
+    /// `missing_partitions` of the result.
     pub fn take_readings(
         &mut self,
         relay: RelayStatus,

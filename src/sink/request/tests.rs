@@ -68,6 +68,7 @@ fn other_destinations_and_large_events_do_not_split_a_batch() {
 
     let batches = form_batches(&Receiver::default(), events);
     let sizes: Vec<usize> = batches.iter().map(|batch| batch.events.len()).collect();
+    // The batches have the even numbers except 4, the odd numbers, and the oversized event 4.
     assert_eq!(sizes, [10, 10, 1]);
 }
 
@@ -124,6 +125,7 @@ async fn each_entry_has_its_own_outcome_and_retry_after() {
         ["batch of 3", "0 acknowledged", "1 rejected", "2 returned"]
     );
 
+    // Event 2's `Retry-After` has not passed, so the sink returns it again without sending it.
     fixture.send(1..4).await.accept();
     assert_eq!(
         fixture.reports().await,
@@ -142,6 +144,7 @@ async fn a_wrong_number_of_replies_acknowledges_nothing() {
 async fn a_reset_awaits_the_batches_in_flight_and_withdraws_the_rest() {
     let mut fixture = Fixture::start().await;
     let slow = fixture.send(0..2).await;
+    // An unreachable receiver starts a reset, which must wait for the reply to `slow`.
     fixture.send(2..3).await.answer(vec![Reply::Unreachable(Failure::transient("refused"))]);
     fixture.enqueue(3..5);
     assert_eq!(fixture.reports().await, ["2 returned"]);
@@ -172,8 +175,10 @@ async fn a_stop_sends_the_queued_events_and_awaits_their_replies() {
 async fn only_a_retry_repeats_a_deduplication_id() {
     let mut fixture = Fixture::start().await;
     let first_attempt = fixture.send(0..2).await;
+    // A retry of event 1 has the same ID, although it is no longer in the same batch.
     assert_eq!(fixture.deduplication_id(&event(1)).await, first_attempt.deduplication_ids[1]);
 
+    // Any two of these differ in the event, its key, value or destination, or the resend.
     let messages = [
         event(0),
         event(1),
@@ -223,6 +228,7 @@ impl Fixture {
         };
         let sink = RequestSink::start(receiver.clone(), context).await.unwrap();
         let fixture = Self { sink, receiver, mailbox };
+        // The sink reports `Room` whenever it has connected, including after a reset.
         assert_eq!(fixture.reports().await, ["Room"]);
         fixture
     }

@@ -84,8 +84,8 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     Ok(true)
 }
 
-/// Rewrites a table in a migration that queues behind an open writer, and commits while a relay
-/// waits for its lock.
+/// Rewrites a table in a migration that queues behind a writer's open transaction. The migration
+/// commits while a relay waits for the table's lock.
 pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.run_harmless_action(table, |walk| {
@@ -129,7 +129,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
 }
 
 /// Waits up to about a second until an SQL session that matches `condition` waits for a lock. A
-/// timeout is no error, because a relay in WAL mode may never request one.
+/// timeout is no error, because a relay in WAL mode may never request the lock.
 fn await_lock_wait(sql: &SqlSession, condition: &str) -> Result {
     let waiting =
         format!("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND {condition}");
@@ -196,9 +196,9 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.tables[table].shape.layout = Layout::Partitioned;
         // The old table is now the default partition, which `children` does not count. The
         // conversion has created one other partition.
-walk.tables[table].children = 1;
-// The relays may backfill the new table. Tell the walk's checks to excuse the events whose order a
-// backfill cannot guarantee.
+        walk.tables[table].children = 1;
+        // The relays may backfill the new table. Tell the walk's checks to excuse the events whose
+        // order a backfill cannot guarantee.
         for relay in walk.live_relays() {
             walk.record_exposure(relay, Some(table), Exposure::TableRead);
         }

@@ -72,6 +72,7 @@ impl Backlog {
         let total = self.committed_events;
 
         let progress = format!("of {total} events, {delivered} are delivered and {parked} parked");
+        // In the middle of the catch-up, the number of remaining events is within this range.
         let middle = MIN_EVENTS_LEFT..=total.saturating_sub(MIN_EVENTS_DELIVERED);
         let undelivered = total.saturating_sub(delivered);
         ensure(middle.contains(&undelivered) && middle.contains(&parked), progress.as_str())?;
@@ -109,7 +110,8 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     let backlog = park_backlog(deployment)?;
     brokers.restart(brokers_down)?;
     // Replace the test's consumer, because it may have stalled in the outage and would then miss
-    // the middle of the catch-up. The new consumer reads from the beginning.
+    // the middle of the catch-up. The new consumer reads from the beginning. A destination that
+    // cannot be read again keeps its consumer.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.new_consumer {
         let (deliveries, consumer) = reread()?;

@@ -55,7 +55,7 @@ async fn tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone(ser
         assert_eq!(noise["not_sent"], "its route drops it");
         assert_eq!((&order["sink"], &order["key"]), (&json!("out"), &json!("b")));
         assert_eq!(order["topic"], "outbox.event.order");
-        assert_eq!(order["headers"]["n"], "1");
+        assert_eq!(order["headers"]["n"], "1", "the route's constant header is missing");
         unmatched["lsn"].as_str().unwrap().parse::<Lsn>().unwrap()
     };
     check_tail_output();
@@ -82,9 +82,11 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
     let settings = Settings::stdout(&database)
         .with("source.postgres.url", database.admin_url())
         .with("sinks", sinks);
+    // Without `--unconfirmed`, `tail` shows only new events, and so omits event 1.
     let ended = Relay::command(&settings, "tail", &["--for", "100ms"]);
     assert!(ended.status.success() && ended.stdout.is_empty(), "{ended:?}");
 
+    // Start `tail` again, and insert event 2 once its temporary slot is ready.
     let tail = spawn_blocking(move || Relay::command(&settings, "tail", &["-n", "1", "--json"]));
     let temporary_slot_count = async || database.sql().value(COUNT_TEMPORARY_SLOTS).await.unwrap();
     wait_until("a temporary slot", async || (temporary_slot_count().await == "1").then_some(()))

@@ -20,7 +20,7 @@ const BULK_INSERT: &str = "INSERT INTO other SELECT generate_series(1, 3000)";
 const FALLBACK_LOG_MESSAGE: &str = "falling back to pgoutput protocol 1";
 
 /// Starts a server with minimal decoding memory and the table `other`, whose long values are stored
-/// uncompressed.
+/// uncompressed. The module `differential` needs such values, and prepared transactions.
 async fn start_server(server: Server) -> (PrivatePostgres, Database, Settings) {
     let options = [
         ("logical_decoding_work_mem", "64kB"),
@@ -86,6 +86,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         // it.
         database.insert("order", "a", 1).await;
         sql.run(&format!("BEGIN; {BULK_INSERT}")).await;
+        // `insert` uses the connection `sql`, so event 2 is part of the large transaction.
         database.insert("order", "a", 2).await;
         sql.run("COMMIT").await;
         wait_for_output(&settings, "status", "protocol 1, which spills").await;
@@ -122,7 +123,7 @@ async fn status_reports_spill_files_and_suggests_streaming(server: Server) {
     // spill more than 200 kB.
     database.insert("order", "a", 1).await;
     relay
-        .wait_status("the files", |status| {
+        .wait_status("the spill files", |status| {
             status["monitor"]["spill_file_bytes"].as_u64().is_some_and(|bytes| bytes > 200_000)
         })
         .await;

@@ -82,14 +82,14 @@ fn relative_links_in_the_installed_documents_resolve() {
         for link in text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next()) {
             if !link.is_empty() && !link.contains("://") {
                 let target = page.parent().unwrap().join(link);
-                assert!(target.exists(), "{link} of {}", page.display());
+                assert!(target.exists(), "broken link {link} in {}", page.display());
                 links += 1;
             }
         }
     }
 
     // The test must not pass merely because it no longer finds the links.
-    assert!(links > 100, "{links}");
+    assert!(links > 100, "only {links} relative links were found");
 }
 
 /// The released binary is linked differently from the tests' own, so it could lack the patch of

@@ -65,7 +65,8 @@ fn read_schema_ids(topics: &Topics, count: usize) -> HashMap<u8, u32> {
         let previous = newest_by_key.insert(record.key.clone(), doubled_number);
         assert!(
             previous.is_none_or(|earlier| earlier < doubled_number),
-            "{doubled_number} was overtaken or repeated"
+            "event {} was overtaken or repeated",
+            doubled_number / 2
         );
         ids.insert(doubled_number / 2, u32::from_be_bytes([a, b, c, d]));
     }
@@ -164,7 +165,8 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // Event 20 matches only the older version, so it is parked, and event 1 waits behind it.
+    // Event 20 matches only the older version. A JSON Schema has no fallback, so the event is
+    // parked, and event 1 waits behind it.
     for (key, n) in [("a", 20), ("a", 1), ("b", 2)] {
         database.insert("order", key, n).await;
     }

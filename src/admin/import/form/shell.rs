@@ -141,8 +141,8 @@ impl<'a> Lexer<'a> {
             let delimiter = raw_delimiter.replace(['\'', '"', '\\'], "");
             let line = self.line;
             let start = self.rest;
-            // Consume the lines through the delimiter's. `length` counts the bytes before that
-            // line, which are the body.
+            // Consume the lines up to and including the one with the delimiter. `length` counts the
+            // bytes before that line, which are the body.
             let mut length = 0;
             while !self.rest.is_empty() {
                 let is_last = self.take_while(|c| c != '\n').trim() == delimiter;
@@ -186,7 +186,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Appends the rest of a Bash `$'…'` string to `text`, and decodes its escapes.
+    /// Appends the rest of a Bash `$'…'` string to `text`, and decodes its escapes. The escape for
+    /// a carriage return is dropped.
     fn read_ansi_c_string(&mut self, text: &mut String) {
         while let Some(c) = self.next().filter(|c| *c != '\'') {
             let escaped = if c == '\\' { self.next() } else { None };

@@ -25,7 +25,8 @@ const ERROR_CONTEXT: &str = "looking up an event's outbox row";
 pub(super) const VALUE_ENCODING_SQL: &str =
     "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
 
-/// Whether the event's row is still in its table, and the relay may read it.
+/// Whether the event's row is still in its table, and the relay may read it. `id` is the event's ID
+/// as text.
 pub(super) async fn exists(
     session: &SqlSession,
     event: &OutboxEvent,
@@ -103,8 +104,7 @@ pub fn parked_ids_sql(table: &Table, slot: &str) -> String {
     stored_ids_sql(table, &is_waiting)
 }
 
-/// Returns for each of `events` whether the relay with this `slot` has stored it as parked, skipped
-/// or a dead letter.
+/// Returns for each of `events` whether the relay with this `slot` has stored it, in any state.
 pub async fn are_stored(
     session: &SqlSession,
     slot: &str,
@@ -130,8 +130,7 @@ pub async fn are_stored(
     let rows =
         session.query_text_rows("reading `pgoutbox.parked`", Limits::INHERITED, &sql).await?;
 
-    // An ID may be unique only within its aggregate, so events are compared by `[id,
-    // aggregate_id]`.
+    // An ID may be unique only within its aggregate, so the aggregate ID is compared too.
     let stored: HashSet<_> =
         rows.iter().map(|row| [0, 1].map(|column| row.get(column).map(unescape))).collect();
     let identity = |event: &OutboxEvent| {

@@ -224,7 +224,8 @@ impl<'a> Handover<'a> {
         let state = &mut self.inherit_state(view.state.clone());
         if state.checkpoint.source == Source::Slot {
             let sql = "SELECT FROM pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, pg_current_wal_flush_lsn()))";
-            // The position is tagged, so that the slot is still recognized even if this transaction
+            // A rollback does not undo the advance. The position is therefore tagged, so that the
+            // new shard can tell that no other client has moved its slot, even if this transaction
             // does not commit.
             let position = slot::tagged(state.checkpoint.position);
             let confirmed = view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn);
@@ -252,6 +253,7 @@ impl<'a> Handover<'a> {
                 continue;
             }
             let tables = catalog.tables.values().filter(|table| with_events.contains(&table.name));
+            // The events of a table that this role cannot read in full are left to the last shard.
             for table in tables.filter(|table| table.may_select()) {
                 let own_rows = state.row_filter_sql(table);
                 holder.adopt_skipped(session, from, Some((table, own_rows.as_str()))).await?;
@@ -307,6 +309,7 @@ impl<'a> Handover<'a> {
             state.edit_entry(oid, |entry| {
                 entry.progress = progress;
                 entry.mark = status_column;
+                // This is the lowest value of the old shards, or `None` if any of them has none.
                 entry.caught_up_xid = old_entries().map(|old| old.caught_up_xid).min().flatten();
                 entry.leftovers = leftovers;
                 // These rows were delivered, but could not be marked yet, and must not be sent

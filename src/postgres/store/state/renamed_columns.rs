@@ -77,6 +77,7 @@ impl TableEntry {
     /// Finds the filter's columns in a restored table. A restore renumbers them, so only the
     /// table's history can identify them.
     pub(super) fn renumber_filter(&mut self, table: &Table) {
+        // Discard the stored numbers first, because `original_columns` would return them.
         self.filter_columns = None;
         self.filter_columns = self.filter_selection().map(|filter| filter.original_columns(table));
     }
@@ -130,6 +131,8 @@ impl Selection {
         let names: Vec<String> = if let Some(columns) = &self.columns {
             columns.keys().cloned().collect()
         } else {
+            // No column names are stored, so try each quoted identifier and each word of the
+            // condition.
             let quoted = self.condition.split('"').skip(1).step_by(2).map(str::to_owned);
             let words = self.condition.split(|c: char| !c.is_alphanumeric() && c != '_');
             quoted.chain(words.map(str::to_ascii_lowercase)).collect()
@@ -141,7 +144,8 @@ impl Selection {
     pub(super) fn current_sql(&self, table: &Table) -> String {
         let condition = &self.condition;
         let has_own_subquery = may_query_own_table(condition, table);
-        // A name that is qualified with the table does not refer to an alias either.
+        // The aliases below supply the former names. They do not apply within a subquery on the
+        // table, or to a name that is qualified with the table.
         let may_bypass_aliases = has_own_subquery || mentions(condition, &table.name.table);
 
         let mut aliases = Vec::new();
@@ -171,8 +175,8 @@ impl Selection {
     }
 
     /// Whether the column that is now called `name` may stand in for a dropped one. The operator
-    /// must confirm that, except for the event ID, and for the selection of all rows with an
-    /// order value, which applies to any order column.
+    /// must confirm that, with two exceptions: the event ID's column, and a condition that only
+    /// requires the order column not to be NULL, which suits any order column.
     fn accepts_replacement(&self, table: &Table, name: &str) -> bool {
         let confirmed = table.resolver.history().confirmed_column(name);
         let is_confirmed = confirmed.is_some() && confirmed == table.column_number(name);

@@ -60,8 +60,8 @@ impl Queues {
         for (id, key) in keys {
             let running_retry = key.retry().and_then(|retry| retries.all.get(&retry));
             let in_flight = running_retry.map(|retry| retry.in_flight);
-            // `next_page` says where the key's stored events continue. An idle key that has none
-            // must have held events.
+            // `next_page` says where the key's stored events continue. A waiting or due key that
+            // has none must have held events.
             let has_events_to_retry = match key.next_page() {
                 Some(_) => key.stored_count > 0,
                 None => key.stored_count == 0 && held.contains_key(id),
@@ -81,7 +81,8 @@ impl Queues {
             assert!(is_valid, "{key:?}");
         }
 
-        // Each retry's counters match its delivered rows and its events with the sinks.
+        // Each retry's counters match its delivered rows and its events that are queued for a sink
+        // or in flight.
         for (id, retry) in &retries.all {
             // The rows in `delivered` wait to be deleted from the store, and those in `removing`
             // are being deleted now.
@@ -104,9 +105,9 @@ impl Queues {
             assert!(is_held || self.key_of_retry(*id).is_some() || stale.contains(&retry.queue));
         }
 
-        // Held events belong to a blocked key or are dead letters. The first `writing_count` of
-        // them are being written to the store, in which case `store.writing` lists their
-        // key. The others are in commit order.
+        // Held events belong to a blocked key or are dead letters. A key's first `writing_count`
+        // held events are being written to the store, and `store.writing` lists the key if there
+        // are any. The others are in commit order.
         for (id, held) in held {
             assert!(
                 held.events

@@ -49,10 +49,10 @@ impl TopicMonitor {
 
     /// Records that a broker has answered a lookup or a cluster probe, which ends any outage.
     ///
-    /// The outage is subtracted from the time that each partition has waited for an
-    /// acknowledgement. The caller must carry out that action before it passes a topic's
-    /// metadata to [`Self::on_topic_answer`], which would otherwise report those partitions as
-    /// stalled.
+    /// [`MonitorAction::DeductOutage`] subtracts the outage from the time that each partition has
+    /// waited for an acknowledgement. The caller must carry out that action before it passes a
+    /// topic's metadata to [`Self::on_topic_answer`], which would otherwise report those partitions
+    /// as stalled.
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
@@ -125,10 +125,9 @@ impl TopicMonitor {
 
         let has_resumed = self.health.resume();
         if has_resumed {
-            // Remove any block of the whole sink, whose topic is `None`, regardless of the
-            // condition that would end it. A block that lasts until
-            // the next acknowledgement would never end, because the relay sends nothing to a
-            // blocked sink.
+            // Remove any block of the whole sink, regardless of the condition that would end it.
+            // The topic of such a block is `None`. A block that lasts until the next
+            // acknowledgement would never end, because the relay sends nothing to a blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }

@@ -47,7 +47,7 @@ async fn deleting_many_rows_never_blocks_a_writer_for_a_second(server: Server) {
     let partition_drop =
         measure_deletion(&postgres, rows, &["--partitioned"], async |_, settings| {
             // `clean` skips the partition while another SQL session has a lock on it, so retry.
-            wait_until("the day to go", async || {
+            wait_until("the partition's drop", async || {
                 (clean(settings, &[])["partitions"] == json!(["public.outbox_old"])).then_some(())
             })
             .await;

@@ -185,6 +185,7 @@ async fn a_repeated_resend_is_pointed_out(server: Server) {
     let first = assert_resend_exits(&fixture.settings, "--since 1h", 0, &["2 of 2 events"]);
     assert!(!first.contains(note), "{first}");
     assert_resend_exits(&fixture.settings, "--since 1h --dry-run", 0, &[note]);
+    // Another selection gets no note, although it has the same events.
     let other = assert_resend_exits(&fixture.settings, "--key a --dry-run", 0, &[]);
     assert!(!other.contains(note), "{other}");
 }

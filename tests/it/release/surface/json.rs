@@ -73,6 +73,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
         .with("monitor", json!({"interval": "200ms", "all_slots": true, "wal_volume_path": "/"}))
         .with("alerts.rules", json!([{"parked_events": {"above": 0, "for": "0s"}}]));
     Relay::init(&settings, &database.admin_url());
+    // The relay's role needs `pg_monitor` for the walsender's details, and `DELETE` for `clean`.
     sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
     // Create a second slot, which the relay does not use, so that `/monitor/other_slots` has an
     // entry.
@@ -83,6 +84,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     database.insert("order", "a", 1).await;
     database.insert("unmatched", "b", 2).await;
     fields.add_command_output(&settings, "tail", &["--unconfirmed", "-n", "2"]);
+    // Collect the fields that `tail` prints for a RabbitMQ sink too.
     let rabbit = Rabbit::create(RabbitVersion::Newest, "surface");
     fields.add_command_output(
         &Settings::rabbit(&database, &rabbit),
@@ -91,6 +93,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     );
     let mut relay = Relay::streaming(&settings).await;
     database.wait_parked([2]).await;
+    // Wait until event 1 has arrived.
     Reader::new(&topics).read_count(1);
     // Wait for each optional part of `/status`. An *obstacle* is a cause for which events are
     // parked.
@@ -114,6 +117,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     fields.add_command_output(&settings, "verify", &[]);
     fields.add_command_output(&settings, "trace", &[&database.event_id(1).await, "--record"]);
     fields.add_command_output(&settings, "audit", &[]);
+    // Make the rows old enough for `clean` to consider them.
     sql.run("UPDATE outbox SET created_at = now() - interval '1 day'").await;
     fields.add_command_output(&settings, "clean", &["--keep", "1h", "--dry-run"]);
 

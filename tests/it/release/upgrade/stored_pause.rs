@@ -12,7 +12,9 @@ use crate::support::Relay;
 
 const REASON: &str = "receiver upgrade";
 
-/// Selects the JSON document that lists the pauses.
+/// Selects the JSON document that lists the pauses. They have their own row of `pgoutbox.relay`,
+/// which reuses the existing column `polled` for its JSON. The row is named after the slot, which
+/// has the database's name.
 const PAUSES_QUERY: &str =
     "SELECT polled FROM pgoutbox.relay WHERE slot = current_database() || '/pause/state'";
 

@@ -22,8 +22,8 @@ struct OldColumn<'a> {
 }
 
 impl ColumnResolver {
-    /// Fails if a row can still have its key in a predecessor of the column `name`, whose hash
-    /// would then select the wrong shard.
+    /// Fails if a row can still have its key in a predecessor of the column `name`. The hash of
+    /// `name` would select the wrong shard for such a row.
     pub fn check_shard_column(&self, name: &str) -> Result<(), Failure> {
         let row = self.current_row();
         let index = row.index_of_name(name);
@@ -99,6 +99,7 @@ impl ColumnResolver {
     ) -> Vec<OldColumn<'_>> {
         let history = &self.history;
         let displaced = history.displaced_by(number);
+        // The key column has taken over from another, but displaced none, so that one was dropped.
         let replaces_dropped = displaced.is_empty() && history.replaced_at.contains_key(&number);
 
         let mut found = Vec::new();
@@ -107,9 +108,9 @@ impl ColumnResolver {
             let Some(name) = history.latest_name(old) else { continue };
             let is_declared =
                 advice::chain(&self.config.former_columns, key_name).skip(1).any(|it| it == name);
-            // A predecessor is older than the key column, which a migration must have added. If the
-            // key column itself once had this name, an entry for it in `former_columns` describes a
-            // rename and not a replacement.
+            // A predecessor is older than the key column, and so has a lower number. A migration
+            // must have added the key column. If the key column itself once had this name, an entry
+            // for it in `former_columns` describes a rename and not a replacement.
             let may_be_replaced =
                 old < number && history.was_added(number) && !history.has_had_name(number, name);
             let is_suspected = is_declared || (replaces_dropped && !self.current.contains(old));
