@@ -24,7 +24,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 /// One measured run, of the relay or of a bare producer.
 struct Run {
-    /// These are percentiles of the milliseconds from an event's commit to its consumer.
+    /// These are percentiles of the milliseconds from writing an event until the consumer has it.
     p50: f64,
     p99: f64,
     /// The sender's CPU microseconds per event.
@@ -140,7 +140,7 @@ async fn measure_relay(
     relay.terminate().await;
 
     let latencies = last_phase(&consumer.finish().await);
-    assert_eq!(latencies["count"], written, "the consumer has other events");
+    assert_eq!(latencies["count"], written, "the consumer missed events or got extra ones");
     let written = written as f64;
     let cpu = used.cpu_seconds * 1e6 / written;
     let switches = used.context_switches / written;

@@ -13,8 +13,8 @@ use super::{
 /// `pgoutbox:<name>` to 63 bytes, of which the prefix takes 9.
 const MAX_NAME_BYTES: usize = 54;
 
-/// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and
-/// `likely_mistakes`.
+/// Parses the whole file. The caller fills in the result's fields `file`, `shard_flag`,
+/// `watched_files` and `likely_mistakes`.
 pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let fields = root.map_with_keys(&[
         "name",
@@ -89,11 +89,12 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     match &mut config.source {
         SourceConfig::Postgres(source) => {
             // `max_delay` limits the total time for which batching may delay an event, and the WAL
-            // reader's `batch_delay` is part of that time. With `gather: auto`, the user has not
-            // chosen `batch_delay`, so it is reduced to fit.
+            // reader's `batch_delay`, which is the setting `gather`, is part of that time. With
+            // `gather: auto`, the user has not chosen that delay, so it is reduced to fit.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }
+            // Kafka Connect's converters choose a column's encoding by its full type declaration.
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
             source.routes = config.routes.as_slice().into();

@@ -63,24 +63,24 @@ fn a_freeze_excuses_only_the_superseded_process() {
     assert_eq!(
         fault_with_deliveries_by(FREEZE, 1).record(&late),
         None,
-        "no other process took over"
+        "excused although no other process took over"
     );
     assert_eq!(
         fault_with_deliveries_by(FREEZE, 1).record(&arrival(1, 2)),
         None,
-        "the sender was not frozen"
+        "excused although the sender was not frozen"
     );
     let of_idle_key = Arrival { key: "t0k2".to_owned(), ..late.clone() };
     assert_eq!(
         fault_with_deliveries_by(FREEZE, 2).record(&of_idle_key),
         None,
-        "nothing overtook it"
+        "excused although nothing overtook the record"
     );
     let at_other_sink = Arrival { sink: 1, ..late };
     assert_eq!(
         fault_with_deliveries_by(FREEZE, 2).record(&at_other_sink),
         None,
-        "nothing overtook it there"
+        "excused although nothing overtook the record at that sink"
     );
 }
 
@@ -91,13 +91,13 @@ fn a_database_stall_excuses_only_a_superseded_process() {
     assert_eq!(
         fault_with_deliveries_by(stall, 1).record(&arrival(1, 1)),
         None,
-        "no other process took over"
+        "excused although no other process took over"
     );
     let of_other_relay = Arrival { relay: 1, ..arrival(1, 1) };
     assert_eq!(
         fault_with_deliveries_by(stall, 2).record(&of_other_relay),
         None,
-        "relays are independent"
+        "excused by the deliveries of another relay"
     );
 }
 
@@ -110,13 +110,13 @@ fn a_sink_stall_excuses_only_a_request_that_was_retried() {
     assert_eq!(
         fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(0, 1)),
         None,
-        "it had no retry"
+        "excused although the request had no retry"
     );
     let other_link = DelayCause::SinkStall { sink: 1 };
     assert_eq!(
         fault_with_deliveries_by(other_link, 1).record(&arrival(1, 1)),
         None,
-        "its link was not stalled"
+        "excused by a stall of another sink's link"
     );
 }
 
@@ -132,12 +132,12 @@ fn a_fault_excuses_nothing_that_came_after_it() {
     assert_eq!(
         ended_with_event_count(1).record(&arrival(1, 1)),
         None,
-        "the event was written afterwards"
+        "excused although the event was written after the fault"
     );
     assert_eq!(
         ended_with_event_count(2).record(&arrival(1, 2)),
         None,
-        "the process started afterwards"
+        "excused although the process started after the fault"
     );
 
     // A fault excuses late records for `MAX_LATENESS` after its end, and no longer.
@@ -145,7 +145,7 @@ fn a_fault_excuses_nothing_that_came_after_it() {
     delays.remove_expired(time + MAX_LATENESS);
     assert_eq!(delays.record(&arrival(1, 1)), Some(SINK_STALL));
     delays.remove_expired(time + 2 * MAX_LATENESS);
-    assert_eq!(delays.record(&arrival(1, 1)), None, "all requests had arrived");
+    assert_eq!(delays.record(&arrival(1, 1)), None, "excused by an expired fault");
 }
 
 fn at_second(number: u64) -> OffsetDateTime {
@@ -181,22 +181,22 @@ fn an_entry_needs_a_disturbance_that_matches_its_cause() {
 
     let mut list = disturbed_at(at_second(11), Disturbance::Rejection("t0k1".to_owned()));
     assert_eq!(list.update(vec![entry(Some("t0k1"), "rejected")]), Ok(1));
-    assert!(list.update(vec![entry(Some("t0k2"), "rejected")]).is_err(), "another key");
-    assert!(list.update(vec![entry(None, "rejected")]).is_err(), "the whole table");
-    assert!(list.update(vec![entry(Some("t0k1"), "canceled")]).is_err(), "another cause");
+    assert!(list.update(vec![entry(Some("t0k2"), "rejected")]).is_err(), "accepted another key");
+    assert!(list.update(vec![entry(None, "rejected")]).is_err(), "accepted the whole table");
+    assert!(list.update(vec![entry(Some("t0k1"), "canceled")]).is_err(), "accepted another cause");
 }
 
 fn an_entry_needs_a_disturbance_during_its_resend() {
     let mut list = disturbed_at(at_second(9), Disturbance::Cancellation);
     list.sample(BTreeSet::new(), at_second(11));
-    assert!(list.update(vec![entry(None, "canceled")]).is_err(), "an earlier resend was canceled");
+    assert!(list.update(vec![entry(None, "canceled")]).is_err(), "accepted an old disturbance");
 
     let mut list = IncompleteList::default();
     // A sampled disturbance counts as lasting until the next sample, so this one overlaps the
     // resend that began at second 10.
     list.sample(BTreeSet::from([Disturbance::RouteChange]), at_second(9));
     list.sample(BTreeSet::new(), at_second(11));
-    assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");
+    assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "ignored a lasting disturbance");
 }
 
 /// Builds a record of the same resend as [`entry`].
@@ -215,12 +215,12 @@ fn an_entry_for_a_key_excuses_only_what_it_names() {
     assert_eq!(
         list.find_excusing_subject(&resent("t0k1"), &[]),
         None,
-        "the status does not show it"
+        "excused although the status does not show the entry"
     );
     assert_eq!(
         list.find_excusing_subject(&resent("k1"), &status),
         None,
-        "only the end of the key matches"
+        "excused a key that is only a suffix of the entry's key"
     );
     assert_eq!(
         list.find_excusing_subject(&ResentRecord { table: 1, ..resent("t0k1") }, &status),
@@ -262,8 +262,8 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
     );
 }
 
-/// A check whose query fails may wait for the test's next step, but only after an error that a
-/// fault can cause.
+/// If a fault can have caused a query's error, the check may wait for the walk's next step. Any
+/// other error means that the query itself is broken, and must fail the walk.
 fn a_broken_query_does_not_postpone_a_check() {
     // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and
     // `undefined_column` (42703). A table in the schema `pgoutbox` may be missing after an
@@ -275,7 +275,11 @@ fn a_broken_query_does_not_postpone_a_check() {
     assert_eq!(
         reason_to_postpone(&error("public.outbox_0", "42P01")),
         None,
-        "a missing outbox table"
+        "postponed for a missing outbox table"
     );
-    assert_eq!(reason_to_postpone(&error("pgoutbox.parked", "42703")), None, "a missing column");
+    assert_eq!(
+        reason_to_postpone(&error("pgoutbox.parked", "42703")),
+        None,
+        "postponed for a missing column"
+    );
 }

@@ -3,8 +3,9 @@
 //!
 //! A resend works in batches. It finds the next keys, has the core *watch* them for new events,
 //! lists their rows, and then reads and sends these in pages. Rows are ordered by their key's
-//! number, and then by their `place`, which here means the value of the table's order column. With
-//! `has_short_key`, the ordering key omits the aggregate type.
+//! number, which in production is a hash of the key, and then by their `place`, which here means
+//! the value of the table's order column. With `world.routing.has_short_key`, the ordering key
+//! omits the aggregate type.
 //!
 //! [`waits`] delays a query until recent commits are visible, and its result until the earlier
 //! events are confirmed.
@@ -228,7 +229,7 @@ impl Session<'_, '_> {
                     oid: 1,
                     name,
                     // The machine compares this text to detect a changed ordering key, so it only
-                    // has to differ between the two keys.
+                    // has to differ between the short and the full ordering key.
                     signature: world.routing.has_short_key.to_string(),
                 };
                 // The first argument identifies the database in which the OID is valid.
@@ -250,8 +251,8 @@ impl Session<'_, '_> {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
                 let keys: Vec<_> = keys.into_values().take(MAX_BATCH_KEYS).collect();
-                // With this flag, the machine gets the result only once the earlier events are
-                // confirmed.
+                // With `awaits_backlog`, the machine gets the result only once the earlier events
+                // are confirmed.
                 let awaits_backlog = awaits_backlog && !keys.is_empty();
                 return self.finish_listing(Listing::Keys(keys), awaits_backlog);
             }
@@ -329,7 +330,7 @@ impl World<'_> {
     }
 
     /// Returns the visible rows that match the job's filter and `condition`, in resend order.
-    /// Records those that are deleted.
+    /// Deleted rows are left out, and recorded in `StoredResend::deleted_before_listing`.
     fn select_rows(&mut self, condition: impl Fn(&ResendRow) -> bool) -> Vec<ResendRow> {
         let wanted =
             self.resend.job.as_ref().and_then(|job| job.filter.key.as_ref()?.parse::<Key>().ok());

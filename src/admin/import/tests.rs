@@ -29,6 +29,7 @@ fn import_text(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError>
 /// The `file` argument for a text that was not read from a file. Its errors show no path.
 const NO_FILE: Option<&Path> = None;
 
+/// The same for `Config::parse`.
 const NO_CONFIG_FILE: Option<PathBuf> = None;
 
 /// The options of a small connector.
@@ -134,7 +135,7 @@ fn comparable_settings(config: &Config) -> String {
     let Config { source, routes, .. } = config.postgres().unwrap();
     let tables: Vec<_> = source.table_configs().collect();
     let text = format!("{:#?}", (&source.slot, &source.publication, tables, routes));
-    // The import refers to Debezium's column `type`, whereas the example configurations use its
+    // The import refers to Debezium's column `type`, whereas the files in `connectors` use its
     // role, `event_type`.
     let text = text.replace("\"type\"", "\"event_type\"");
     regex::Regex::new(r"(?s)location: Location \{.*?\}")
@@ -164,8 +165,8 @@ fn imported_connectors_match_their_equivalent_configurations() {
         for route in &mut expected.routes {
             route.headers_from = None;
         }
-        // The examples omit the converters, the trace context and the default columns, which the
-        // import spells out.
+        // The configurations in `connectors` omit the converters, the trace context and the default
+        // columns, which the import spells out.
         let mut imported = imported.unwrap();
         for route in &mut imported.routes {
             route.message.converters = Default::default();
@@ -346,7 +347,7 @@ fn unlimited_retention_of_new_topics_is_imported() {
 #[test]
 fn sslmode_allow_omits_the_root_certificate_in_either_case() {
     // With `allow`, the JDBC driver ignores the root certificate, whereas libpq would use it to
-    // verify the server.
+    // verify the server. The mode may be written in lower or upper case.
     for mode in ["allow", "ALLOW"] {
         let connector =
             connector_json(&[("database.sslmode", mode), ("database.sslrootcert", "/ca.pem")]);

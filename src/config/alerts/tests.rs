@@ -40,7 +40,7 @@ fn find_rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
 #[test]
 fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let alerts = parse("  {}").unwrap();
-    // Two of the default rules apply only to Cassandra.
+    // This count omits the two default rules that apply only to Cassandra.
     assert_eq!(alerts.rules.len(), 42);
     assert!(alerts.receivers.is_empty());
     let lag = find_rule(&alerts, "PgoutboxSlotLagSeconds");
@@ -169,9 +169,8 @@ fn an_override_keeps_the_position_of_its_default_rule() {
     let mut expected = names(&parse("  {}").unwrap());
     expected.retain(|name| name != "PgoutboxSlotLagSeconds");
     expected.push("Ours".to_owned());
-    // The resulting list has a new rule, two overrides and a disabled default:
-    //   [{halted: {above: 0, name: Ours}}, {halted: {for: 1s}}, {window_events: {for: 10m}},
-    // {slot_lag_seconds: {enabled: false}}]
+    // The list in `alerts` has the new rule `Ours`, followed by `rules`, which overrides two
+    // defaults and disables a third. `format!` adds the outermost braces that `rules` lacks.
     let rules =
         "halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}";
     let alerts = format!("  rules: [{{halted: {{above: 0, name: Ours}}}}, {{{rules}}}]");

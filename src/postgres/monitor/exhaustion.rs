@@ -228,8 +228,8 @@ fn parking_releases_slot(
         budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_DELAY_SECONDS;
     let growth_until_peak = peak - retained as f64;
     let peak_is_ahead_and_fits = (0.0..room as f64).contains(&growth_until_peak);
-    // `holding` lists the open transactions, oldest first. One counts as long once it has lasted
-    // for half the release delay.
+    // `report.holding` lists the open transactions, oldest first. One counts as long once it has
+    // lasted for half the release delay.
     let oldest_transaction = report.holding.first();
     let has_no_long_transaction =
         oldest_transaction.is_none_or(|oldest| oldest.age_seconds < RELEASE_DELAY_SECONDS / 2.0);

@@ -4,7 +4,7 @@
 //!
 //! The server counts the timeout from the slot's last release. The monitor therefore *touches* an
 //! idle slot: it makes the server acquire the slot and release it again. A touched slot is not at
-//! risk, so the forecast includes the timeout only if that fails.
+//! risk, so the forecast includes the timeout only if the touch fails.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ nullif(extract(epoch FROM current_setting('idle_replication_slot_timeout', true)
 const MIN_SAMPLES_PER_TIMEOUT: f64 = 8.0;
 
 /// Touches the relay's slot if that is due, and adds the timeout to the report's forecast if the
-/// touch fails, as it does without the privilege. The expected refusal to move the slot backward
-/// counts as success.
+/// touch fails, as it does if the relay's role may not call `pg_replication_slot_advance`. The
+/// errors that [`touch_if_due`] expects count as success.
 pub(super) async fn keep_slot(
     session: &SqlSession,
     report: &mut SlotReport,

@@ -39,7 +39,7 @@ use crate::relay::source::{Batch, Health};
 /// How many batches may wait for the relay.
 const CHANNEL_CAPACITY: usize = 4;
 
-/// How often the source shows the liveness probe that it is running.
+/// How often the source tells the liveness probe that it is running.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running preview. Dropping it ends the task and closes its connection.
@@ -83,8 +83,8 @@ impl Preview {
     }
 }
 
-/// Raises `reader_iterations` on a timer, which keeps the liveness probe passing even during a long
-/// scan. That cannot hide a hanging query, because every query has its own deadline.
+/// Raises `Health::reader_iterations` on a timer, which keeps the liveness probe passing even
+/// during a long scan. That cannot hide a hanging query, because each query has its own deadline.
 ///
 /// The function never returns. It has its return type only to share a `JoinSet` with the reader.
 async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {

@@ -63,7 +63,7 @@ struct TableDescription {
     is_partitioned: bool,
     /// Whether the connected role has the privileges to read the table.
     is_granted: bool,
-    /// Whether it has the privileges to read at least one column.
+    /// Whether that role has the privileges to read at least one column.
     #[serde(default)]
     has_column_privilege: bool,
     /// See [`Table::is_published_late`].
@@ -81,7 +81,7 @@ struct TableDescription {
     /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
     #[serde(default)]
     may_read_state: bool,
-    /// The sequences of its columns whose values may not follow the order of the inserts.
+    /// The sequences of the table's columns whose values may not follow the order of the inserts.
     unordered_sequences: Vec<UnorderedSequence>,
     /// The columns of the primary key, or else of a unique index.
     key: Option<Vec<String>>,
@@ -180,6 +180,7 @@ impl Catalog {
         let only_this =
             PostgresConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
         let descriptions = read_descriptions(session, &only_this, /* known */ &[]).await?;
+        // If another table has taken the name, forget the table that had it before.
         for found in &descriptions {
             self.tables.retain(|oid, table| *oid == found.oid || table.name != found.name);
         }
@@ -371,6 +372,7 @@ impl Catalog {
 impl TableDescription {
     fn current_columns(&self) -> CurrentColumns {
         let column_list = self.family.as_ref().and_then(Family::column_list);
+        // A publication without a column list publishes all columns but the generated ones.
         let is_unpublished = |column: &&TableColumn| {
             column_list.map_or(column.is_generated(), |list| !list.contains(&column.number))
         };
@@ -546,6 +548,7 @@ async fn read_signature(
 /// Builds the query that describes each table as JSON, by filling the placeholders of
 /// `describe.sql`.
 fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
+    // These values replace the placeholders `@1@`, `@2@` and so on.
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
         text_array(source.tables.iter().map(|it| &*it.table)),

@@ -44,7 +44,7 @@ pub(super) struct TableColumn {
     /// The default expression. It is `nextval()` for an identity column.
     default: Option<String>,
     /// The text of `attmissingval`, which is the column's value in the rows that are older than
-    /// it.
+    /// the column.
     pub(super) fast_default: Option<String>,
     /// `pg_type.typcategory`.
     pub(super) category: char,

@@ -30,6 +30,7 @@ const FAST_STEP_TIME: Duration = Duration::from_millis(50);
 const SLOW_STEP_TIME: Duration = Duration::from_millis(200);
 
 /// The settings that force a TID range scan, the only plan that reads just the requested blocks.
+/// They also make a statement fail if row security would hide rows from it.
 const TID_SCAN_SETTINGS: Limits = Limits::INHERITED
     .with(QuerySetting::NoRowSecurity)
     .with(QuerySetting::TidScan)
@@ -199,8 +200,8 @@ impl BlockScan {
             .await
     }
 
-    /// Divides the length of the current range by `factor`, or by 2 if that is more. Returns false
-    /// if the range already had the minimum length.
+    /// Divides the length of the current range by `factor`, but at least by 2. Returns false if
+    /// the range already had the minimum length.
     pub fn shrink(&mut self, factor: u64) -> bool {
         let before = self.range_blocks;
         self.resize_range(before / factor.max(2));

@@ -41,8 +41,8 @@ pub(super) fn on_ack(
     }
 }
 
-/// Reports a failed delivery: as a final rejection if the event itself is at fault, or else as an
-/// attempt to retry.
+/// Reports a failed delivery: as a final rejection if the event itself is at fault, or else as a
+/// failed attempt, which the resender retries.
 pub(super) fn on_failure(
     cx: &mut Context<'_>,
     ticket: ResendTicket,
@@ -140,7 +140,7 @@ pub(super) fn report_undelivered(
         // the receiver discards duplicates, a rejection pauses the key too, until the resender has
         // stored the rejection. Without that record, a restart could send the event again, this
         // time successfully. The receiver would then discard the key's later events as duplicates,
-        // and so end on this older one.
+        // so that this older event would remain the last one that it has for the key.
         pauses_key: !matches!(result, ResendResult::Rejected(..))
             || may_deduplicate(cx, Some(event.sink)),
         result,

@@ -202,6 +202,7 @@ impl Application {
     }
 }
 
+/// The trigger of `--notify` sends a `NOTIFY`, and PostgreSQL cannot prepare such a transaction.
 async fn init_warns_about_two_phase_commit(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_prepared_transactions", "2")]).await;
     let database = Database::create_on(&postgres.cluster(), "prepared").await;
@@ -224,5 +225,6 @@ async fn init_publishes_no_table_whose_updates_would_fail(server: Server) {
     let output =
         Relay::command(&Settings::stdout(&database), "init", &["--url", &database.admin_url()]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("replica identity"), "{output:?}");
+    // This update would fail if `init` had added the table to the publication.
     database.sql().run("UPDATE outbox SET type = 'changed'").await;
 }

@@ -28,6 +28,7 @@ on_postgres!(
 async fn set_up_outbox(server: Server) -> (Database, Settings) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
+    // The relay's monitor needs this role to see the details of other SQL sessions.
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let settings = Settings::stdout(&database).with("monitor", json!({"interval": "100ms"}));
     Relay::init(&settings, &database.admin_url());
@@ -55,7 +56,7 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     database.insert("order", "a", 1).await;
     relay.wait_printed(1).await;
     database.wait_confirmed(database.wal_end().await).await;
-    wait_until("the relay to tell of it", async || {
+    wait_until("the status to show the walsender and the delivery", async || {
         let status = relay.status().await?;
         let has_walsender = status.pointer("/monitor/walsender/pid")?.is_u64();
         (has_walsender && status["sinks"][0]["delivered"] == 1).then_some(())
@@ -66,6 +67,7 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
     assert_eq!(labeled_value(&stdout, "state"), "streaming");
     assert!(labeled_value(&stdout, "relay").starts_with("orders, version "), "{stdout}");
+    // The command measures the rates while it runs, and the only event was delivered before that.
     assert_eq!(labeled_value(&stdout, "events"), "received 0.0/s, delivered 0.0/s");
     assert_eq!(labeled_value(&stdout, "held by"), "nothing");
     assert_eq!(labeled_value(&stdout, "sinks"), "out: connected, delivered 1");
@@ -73,7 +75,7 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     let slot_prefix = format!("{}: active (pid ", database.name());
     assert!(labeled_value(&stdout, "slot").starts_with(&slot_prefix), "{stdout}");
     assert!(labeled_value(&stdout, "walsender").contains("async"), "{stdout}");
-    assert!(!stdout.contains('\x1b'), "no colour in a pipe: {stdout:?}");
+    assert!(!stdout.contains('\x1b'), "piped output has escape sequences: {stdout:?}");
 
     // `--json` prints the status document, and `--url` overrides the configured address.
     let url = format!("http://127.0.0.1:{}", settings.http_port());
@@ -110,7 +112,7 @@ async fn a_halted_relay_is_shown_with_the_event_and_the_fix(server: Server) {
     assert!(labeled_value(&stdout, "unsettled").starts_with("1 event ("), "{stdout}");
     assert!(labeled_value(&stdout, "held by").starts_with(&format!("event `{id}`")), "{stdout}");
     // The last error is omitted, because it would repeat the reason for the halt.
-    assert!(!stdout.contains("last error"), "the reason says it: {stdout}");
+    assert!(!stdout.contains("last error"), "the last error is shown: {stdout}");
 }
 
 async fn a_parked_event_is_shown_and_the_relay_stays_ready(server: Server) {
@@ -228,7 +230,7 @@ async fn watch_continues_through_a_relay_restart_and_exits_cleanly(server: Serve
     watch.process.signal("INT");
     let exit_status = watch.process.wait().await;
     assert_eq!(exit_status.code(), Some(0));
-    assert!(!watch.lines.lock().unwrap().concat().contains('\x1b'), "no cursor in a pipe");
+    assert!(!watch.lines.lock().unwrap().concat().contains('\x1b'), "piped output has escapes");
     assert!(relay.terminate().await.success());
 }
 
@@ -311,6 +313,7 @@ impl Watch {
 async fn a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked(server: Server) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
+    // The table has no `xid` column, so it needs a status column to be polled.
     database.sql().run("ALTER TABLE outbox ADD processed_at timestamptz").await;
     let settings = Settings::stdout(&database)
         .with("source.postgres.mode", "table")
@@ -322,7 +325,7 @@ async fn a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked(server: 
     database.insert("order", "a", 1).await;
     let mut relay = Relay::start(&settings);
     relay.wait_printed(1).await;
-    wait_until("the relay to be drained", async || {
+    wait_until("the relay to be shown as caught up", async || {
         status_output().contains("; caught up ").then_some(())
     })
     .await;

@@ -40,8 +40,8 @@ pub struct Stream {
     pub guard: Guard,
     /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
-    /// The session was only to empty the slot before a switch to polling, and has reached that
-    /// point.
+    /// The session only empties the slot before a switch to polling, and has reached the position
+    /// at which it ends.
     is_drained: bool,
     /// The session must end, because a row arrived under a name that its table no longer has. The
     /// name is part of the ordering key.
@@ -216,7 +216,8 @@ impl Stream {
         };
 
         self.streamed_xids.push(xid);
-        // A block omits the rows of a table that has changed since the transaction began.
+        // `Row::is_streamed` means that the publication includes the row, under either protocol. A
+        // block also omits the rows of a table that has changed since the transaction began.
         let has_content =
             ids.iter().map(|id| &server.rows[*id]).any(|row| row.is_streamed() && !row.follows_ddl);
         let block = [
@@ -331,11 +332,11 @@ impl Stream {
         if !world.settings.includes_table(table, definition)
             && !world.settings.includes_table(table, current)
         {
-            // The configuration has neither the table's name at the insert nor its current one. The
-            // table `Orders` is configured by name, so it must have been renamed, and
+            // The configuration has neither the table's name at the insert nor its current one.
+            // `Orders` is never removed from the configuration, so it must have been renamed, and
             // the reader halts. The reader also halts if the table has left the publication.
-            // Otherwise the table was removed from the configuration on purpose, and the reader
-            // skips its rows.
+            // Otherwise the table is `Legacy`, which was removed from the configuration on purpose,
+            // and the reader skips its rows.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));

@@ -15,8 +15,8 @@ pub(super) const DEBEZIUM_CONTEXT_PREFIX: &str = "__debezium.context.";
 /// The maximum number of distinct differences in the report. Their messages quote topic and header
 /// names, so every record could add another one.
 const MAX_GROUPS: usize = 100;
-/// The maximum number of skipped checks that are listed in `unverified`. Their messages quote topic
-/// and header names too.
+/// The maximum number of skipped checks that are listed in [`MigrationReport::unverified`]. Their
+/// messages quote topic and header names too.
 const MAX_NOTES: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]

@@ -1,7 +1,7 @@
 //! Decides which snapshots the tracker stores as the progress of a streaming session.
 //!
 //! A check's snapshot becomes *pending* if storing it would make more rows count as processed. It
-//! may be stored once the stream is settled up to the end of the WAL at that time.
+//! may be stored once the stream is settled up to the snapshot's [`WalSnapshot::wal_end`].
 //!
 //! [`Progress`] defines which rows a stored snapshot and its horizon cover.
 
@@ -48,7 +48,7 @@ pub(super) struct Checkpoints {
     pending: Option<WalSnapshot>,
     /// When a snapshot last became pending.
     taken_at: Option<Instant>,
-    /// How many transactions with events the reader had read at that time.
+    /// How many transactions with events the reader had read at `taken_at`.
     transactions: u64,
     /// The `xmax` of the last snapshot that saw new rows. A row without a value in an `xid` column
     /// counts as processed only once its `xmin` is below the `horizon` of the stored [`Progress`].

@@ -211,7 +211,8 @@ impl Queues {
     /// Returns the most events to read for each page, so that the load takes at most half of the
     /// free capacity. The batch must have at least one page.
     fn page_size(&self, batch: &RetryBatch) -> usize {
-        // A batch is not tied to one group, so no group's cost is subtracted.
+        // A batch is not tied to one group, so no group's cost is subtracted. The room is then half
+        // of the free capacity.
         let group_cost = 0;
         let room = self.capacity.room(group_cost, self.retries.loaded_cost);
         let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);

@@ -45,6 +45,7 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
         TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
     ]);
     let previous_status = None;
+    // `diagnosed` derives the status's problems, and dates them to 1970.
     let lines = status_lines(&streaming(gaps).diagnosed(), previous_status);
 
     // Render the lines between the first one, which names the relay, and the one labeled `events`.
@@ -117,6 +118,7 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
         }));
     }
     assert!(!is_caught_up_after(&polling, |it| it.monitor.unsent_events = Some(1)));
+    // A standby instance does not know whether events are parked.
     assert!(!is_caught_up_after(&polling, |it| it.relay.state =
         State::Standby { holder: String::new() }));
 }

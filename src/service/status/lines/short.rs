@@ -86,7 +86,8 @@ impl ShortView {
         self.listed.extend_from_slice(&status.attention);
 
         let relay = &status.relay;
-        // A blocked relay gives the full window as its reason, but a halted one does not.
+        // The reason of a blocked relay already says that the window is full. That of a halted
+        // relay does not, so it needs this line.
         if !matches!(relay.state, State::Blocked { .. }) {
             self.lines.extend(parked::full_window_line(relay));
         }
@@ -125,8 +126,8 @@ impl ShortView {
         })
     }
 
-    /// Adds any forecast, and the full view's warnings about the source, unless a warning of the
-    /// monitor already covers them.
+    /// Adds the full view's warnings about the source, unless a warning of the monitor already
+    /// covers them. A forecast is added if it is a warning, or if the relay has any problem.
     fn add_source_warnings(&mut self, status: &StatusSnapshot) {
         let monitor = &status.monitor;
         let has_monitor_warnings = !monitor.warnings.is_empty();

@@ -60,6 +60,7 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
     // either, and prints a warning.
     assert!(init(&database, &settings, &[]).await.contains(WARNING));
 
+    // This row goes to the default partition, so the fix cannot create today's partition.
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
     let fix = check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING]);
     // Run the first command that the fix quotes in backticks. `check` then reports that the daily

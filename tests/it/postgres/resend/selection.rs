@@ -108,7 +108,7 @@ async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     reader.read_count(9);
 
     let topic = fixture.topics.name("rebuild");
-    // This is 05:00 UTC, and the end of the range is exclusive.
+    // `until` is 05:00 UTC. The end of the range is exclusive, so event 5 is not selected.
     let until = "2026-01-01T06:00:00+01:00";
     let span = ["--since", "2026-01-01 03:00", "--until", until, "--to-topic", &topic];
     resend(&fixture.settings, &span);
@@ -132,7 +132,7 @@ async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server)
     // A second resend is refused while the first is pending.
     let output = try_resend(&fixture.settings, &["--all"]).unwrap_err();
     assert!(output.contains("already"), "{output}");
-    // Without arguments, the command reports on the pending resend.
+    // Without arguments, the command reports on the pending resend, and exits with an error.
     let output = try_resend(&fixture.settings, &[]).unwrap_err();
     assert!(output.contains("0 of 3 events") && output.contains("`pgoutbox run"), "{output}");
 

@@ -1,7 +1,8 @@
 //! Tests that the web UI states an error once, pages through parked events, and retries one of
 //! them, in a real browser.
 //!
-//! `browser.activate` moves the focus to an element with the Tab key, and presses Enter.
+//! `browser.activate` moves the focus to an element with the Tab key, and presses Enter. The
+//! aggregate type `no topic` has a space, so its events fail with the error `illegal_topic`.
 
 use serde_json::json;
 
@@ -109,8 +110,8 @@ async fn retry_now_retries_only_the_open_key() {
     assert_appears_once(&mut browser, "exceeds the size limit").await;
     assert_appears_once(&mut browser, "illegal_topic").await;
 
-    // The topic still rejects the event, so no automatic retry can remove the button. The relay
-    // counts both events of the key.
+    // Open key `a`, and press its retry button. The topic still rejects event 1, so no automatic
+    // retry can remove that button. The relay's answer counts both events of the key.
     browser.activate(KEY_BUTTONS).await;
     browser.activate("[data-key=event-retry]").await;
     browser.wait_for("#notice", &["Asked the relay to retry 2 events"]).await;
@@ -135,7 +136,8 @@ async fn wait_listed(settings: &Settings, count: usize) {
         .await;
 }
 
-/// Counts `error` in the whole page, apart from the collapsed output of `pgoutbox status`.
+/// Waits until the page shows `error`, and asserts that it does so only once. The collapsed output
+/// of `pgoutbox status` is not searched.
 async fn assert_appears_once(browser: &mut Browser, error: &str) {
     let page = wait_until(error, async || {
         let page = texts_of(browser, "main > section:not([hidden])").await.join("\n");

@@ -1,6 +1,6 @@
 //! Tests that a parked event gets the same Kafka key and ordering key as one that is delivered
-//! directly, also if a Kafka Connect converter encodes the key or if it comes from a member of a
-//! JSON column.
+//! directly, also if a Kafka Connect converter encodes the key or if the key comes from a member of
+//! a JSON column. One test checks the encoded key of an event whose table was dropped.
 
 use serde_json::json;
 
@@ -30,6 +30,7 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     fixture.database.wait_parked(2..=3).await;
     relay.terminate().await;
 
+    // A new relay knows the events only from `pgoutbox.parked`. The topic now accepts them.
     fixture.topics.configure("order", &[]).await;
     let _relay = Relay::streaming(&settings).await;
     retry_now(&settings);

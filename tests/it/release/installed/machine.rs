@@ -33,7 +33,8 @@ impl Machine {
         // The script takes the release's root file system and the package. It installs the package
         // there, and then becomes systemd.
         command.arg("tests/it/release/installed/boot.sh");
-        command.arg(Path::new(&env::var("DEBIAN_MACHINES").expect("make test-dist")).join(release));
+        let machines = env::var("DEBIAN_MACHINES").expect("run this test with `make test-dist`");
+        command.arg(Path::new(&machines).join(release));
         command.arg(dist_artifact(".deb"));
         let mut unshare = Process::start(command, &dir.path().join("log"));
 
@@ -105,7 +106,7 @@ impl Machine {
     /// Waits until the relay has failed more than `previous_count` times, and its latest error
     /// contains `reason`.
     pub(super) async fn wait_for_exit_error(&self, previous_count: usize, reason: &str) {
-        wait_until(&format!("an end by `{reason}`"), async || {
+        wait_until(&format!("an exit with the error `{reason}`"), async || {
             let errors = self.exit_errors();
             let last = errors.last()?;
             (errors.len() > previous_count && last.contains(reason)).then_some(())
@@ -134,7 +135,8 @@ fn command_in_namespaces(pid: u32, program: &str) -> Command {
 /// Returns the path of the file built by `make dist` whose name ends with `suffix`.
 pub(super) fn dist_artifact(suffix: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/dist");
-    let files = fs::read_dir(folder).expect("make dist").map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(folder).expect("cannot read target/dist: run `make dist`");
+    let files = entries.map(|entry| entry.unwrap().path());
     let mut matching = files.filter(|path| path.to_str().unwrap().ends_with(suffix));
-    matching.next().expect("make dist")
+    matching.next().expect("target/dist has no such file: run `make dist`")
 }

@@ -50,7 +50,8 @@ fn payloads() -> Vec<(&'static str, String, String)> {
 
 /// Returns the SQL that creates one table per column type, the SQL that inserts every payload for
 /// every placement, and the number of those rows. An event's ID is its placement and the index of
-/// its payload, such as `plain-0`.
+/// its payload, such as `plain-0`. The column `seconds` stays NULL in these rows. The RabbitMQ test
+/// takes a timestamp from it.
 fn payload_sql() -> (String, String, usize) {
     let columns = "id text PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text";
     let tables = ["json", "jsonb", "text", "bytea"].map(|column_type| {
@@ -176,6 +177,7 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
     let messages = reader.read_count(count + 2).await;
     let received = messages.iter().map(|message| {
         let mut headers = message.headers().into_iter();
+        // `headers` would return a binary value in its `Debug` format, so take its raw bytes.
         let header = match message.raw_header("p") {
             Some(lapin::types::AMQPValue::ByteArray(bytes)) => Some(bytes.as_slice().to_vec()),
             _ => headers.find(|(name, _)| name == "p").and_then(|(_, value)| value),
@@ -249,10 +251,10 @@ async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
     // Row 3 names no partition, and Kafka's default partitioner maps its key to partition 6 of 12.
     // Row 2 has no time, and gets that of its commit.
     let partitions: Vec<i32> = records.iter().map(|record| record.partition).collect();
-    assert_eq!(partitions, [11, 3, 6], "without one, the key's");
+    assert_eq!(partitions, [11, 3, 6], "a record is in the wrong partition");
     // This is row 1's `written` in milliseconds since the Unix epoch.
     assert_eq!(records[0].timestamp, Some(1_796_029_500_500));
-    assert!(records[1].timestamp > records[0].timestamp, "the commit's");
+    assert!(records[1].timestamp > records[0].timestamp, "row 2 lacks the time of its commit");
     // Row 2's empty payload becomes a tombstone, which keeps its key.
     assert_eq!((&records[1].value, records[1].key.as_deref()), (&None, Some(&b"ord-1001"[..])));
     for (name, value) in [
@@ -281,13 +283,13 @@ async fn a_missing_partition_halts_the_relay_until_it_is_added(server: Server) {
     let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert!(reason.contains("partition 5") && reason.contains("--partitions 6"), "{reason}");
     let mut reader = Reader::new(&fixture.topics);
-    assert_eq!(reader.read_count(1)[0].header("id"), Some("3"), "other keys go on");
+    assert_eq!(reader.read_count(1)[0].header("id"), Some("3"), "another key did not continue");
 
     fixture.topics.increase_partitions_to("shards", 6).await;
     fixture.relay.wait_state("streaming").await;
     let line = fixture.relay.wait_for_log(&["PgoutboxPartitionsChanged", "alert firing"]).await;
     assert!(line.contains(&fixture.topics.name("shards")), "{line}");
-    wait_until("all are there", async || {
+    wait_until("events 1 and 2 in partition 5", async || {
         let records = reader.read_to_end();
         let in_partition = records.iter().filter(|record| record.partition == 5);
         let ids: Vec<_> = in_partition.map(|record| record.header("id").unwrap()).collect();

@@ -176,6 +176,8 @@ fn add_table(catalog: &mut Catalog, source: &PostgresConfig, oid: u32, facts: &[
 
     let tables = if has(Renamed) { &mut catalog.unconfigured } else { &mut catalog.tables };
     let table = Arc::make_mut(tables.get_mut(&oid).unwrap());
+    // A table has a fingerprint while the publication covers it. The text is arbitrary, but equals
+    // the one in `state_with`, so that the publication counts as unchanged.
     table.fingerprint = (!has(Unpublished)).then(|| "published".to_owned());
     table.order_column = (!has(Unordered)).then(|| "seq".to_owned());
 }

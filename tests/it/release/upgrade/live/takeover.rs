@@ -74,13 +74,14 @@ async fn without_seq_and_xid(mut scenario: Scenario) {
 
 async fn with_a_schema_publication(scenario: Scenario) {
     scenario.run_sql("DROP TABLE app.outbox2; CREATE PUBLICATION $name FOR TABLES IN SCHEMA app WITH (publish = 'insert')").await;
-    // The remaining steps are the same as in that scenario, but `init` finds the publication
+    // The remaining steps are those of `without_seq_and_xid`, but `init` finds the publication
     // already there.
     without_seq_and_xid(scenario).await;
 }
 
-/// The database is set up with the SQL script that the release's `init --print` outputs. This
-/// scenario is not run for the first release, whose script sometimes fails on a busy server.
+/// The database is set up with the SQL script that the release's `init --print` outputs.
+/// `min_state_format = 1` excludes the first release, whose script sometimes fails on a busy
+/// server.
 async fn after_the_released_init_script(mut scenario: Scenario) {
     run_psql_script(
         &scenario,
