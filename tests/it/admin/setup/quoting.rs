@@ -77,6 +77,7 @@ async fn names_stay_text_in_the_printed_script(server: Server) {
     let publication = "p$pgoutbox$ '\nSELECT 1/0; $slot$ public.outbox `\\";
     let table = "t$pgoutbox$\n); PRIMARY KEY DEFAULT 'insert'";
     let table = TableName { schema: "public".to_owned(), table: table.to_owned() };
+    // For the pattern `tenant_*`, the script also has the publication's name in an SQL comment.
     let settings = stdout_settings(&database)
         .with("source.postgres.publication", json!(publication))
         .with("source.postgres.tables", json!([table.sql(), "public.tenant_*"]));
