@@ -156,7 +156,7 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
     let cpu_seconds = CpuUsage::of(relay.pid()).since(&usage_before).cpu_seconds / events;
     let wal_bytes = (query_number(bench, WAL_BYTES_QUERY).await - wal_before) / events;
     let stored_bytes = (query_number(bench, RECEIPT_BYTES_QUERY).await - stored_before) / events;
-    assert_eq!(stored_bytes > 0.0, mode == "on");
+    assert_eq!(stored_bytes > 0.0, mode == "on", "receipts must be stored only if they are on");
 
     // Let the relay store its last progress, and then count the transaction IDs that are used while
     // it is idle.

@@ -119,8 +119,8 @@ async fn respond(
     Ok(Response::builder().status(status).body(text).unwrap())
 }
 
-/// Returns a JSON object for each entry of `request`. The search cannot match in a message, whose
-/// quotes are escaped.
+/// Returns the JSON object that acknowledges each entry of `request`. Entries are found by the text
+/// `"Id":"`, which cannot occur within a message, because its quotes are escaped.
 fn acknowledge_entries(request: &str) -> Vec<String> {
     let acknowledge = |from_id: &str| {
         let (id, _rest) = from_id.split_once('"').unwrap();

@@ -1,4 +1,5 @@
-//! Fuzzes the server's responses to the login of a replication connection. No error may reveal the password.
+//! Fuzzes the server's responses to the login of a replication connection. No error may reveal the
+//! password.
 
 #![no_main]
 

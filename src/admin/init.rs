@@ -74,9 +74,9 @@ pub trait InitObserver {
     /// Decides whether to backfill the existing rows that `rows` describes.
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
 
-    /// Decides whether to reset the rows whose status column has neither the configured `unsent`
-    /// nor the `sent` value, such as `RETRY`. They are set to `unsent`, so that the relay sends
-    /// them. The argument describes those rows.
+    /// Decides whether to reset the rows whose status column has a value such as `RETRY`, which is
+    /// neither the configured `unsent` nor the `sent` value. A reset sets them to `unsent`, so that
+    /// the relay sends them. The argument describes those rows.
     fn confirm_reset(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }

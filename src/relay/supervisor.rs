@@ -217,8 +217,8 @@ impl<B: Backend> Relay<B> {
         result
     }
 
-    /// Makes this instance's entry describe this relay. The sinks are tested as needed until the
-    /// returned set is dropped.
+    /// Makes this instance's entry describe this relay, and spawns the task that tests the sinks as
+    /// needed. Dropping the returned [`JoinSet`] ends that task.
     fn join_instances(&mut self) -> JoinSet<Infallible> {
         self.instances.set_config_digest(self.config.digest.clone());
         self.instances.set_role(StreamRole::BetweenSessions);
@@ -274,9 +274,8 @@ impl<B: Backend> Relay<B> {
                             self.publisher.update(|status| status.reconnects += 1);
 
                             // The backend closes the source, whose events are settled up to
-                            // `settled`. It returns its best
-                            // explanation of the failure, and possibly a new setback, which
-                            // replaces the earlier one.
+                            // `settled`. It returns its best explanation of the failure, and
+                            // possibly a new setback, which replaces the earlier one.
                             let closed = self.backend.close_failed_source(
                                 &self.config,
                                 source,
@@ -313,8 +312,7 @@ impl<B: Backend> Relay<B> {
         let Self { config, backend, metrics, journal, publisher, instances, pause_channel, .. } =
             self;
         // While it waits, the backend reports its state on this channel. `publish_states` passes
-        // each state on, except that it shows a standby as starting or blocked unless it is
-        // fit to take over.
+        // each state on, but shows a standby that is unfit to take over as starting or blocked.
         let (waiting, states) = watch::channel(State::default());
         let window = &pipeline.window().clone();
         let has_setback = pipeline.setback.is_some();
@@ -397,6 +395,7 @@ impl<B: Backend> Relay<B> {
                 let fix =
                     failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
                 let state = State::Starting { reason: format!("{failure}{fix}") };
+                // The statement needs no text before the error, which says everything.
                 let causes = vec![Statement::new("", ReportedFailure::of(&failure))];
                 self.publisher.update(|status| status.set_state(state, causes));
             }

@@ -224,6 +224,7 @@ impl Router {
     ) -> Routed {
         let routed = self.route(event, transaction);
         let Some(cause) = dead_letter_cause else { return routed };
+        // This sabotage sends the original event instead of its dead letter.
         if sabotage::active(Fault::RerouteLetter) {
             return routed;
         }
@@ -420,8 +421,9 @@ fn route_row(
     on_unmatched: OnUnmatched,
     name_cache: &mut NameCache,
 ) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
-    // A source can report a malformed row in `defect_column`. Check it before matching, or such a
-    // row could be dropped merely because a value that a condition needs is unreadable.
+    // A source can report a malformed row in an extra column, at the index `plan.defect_column`.
+    // Check it before matching, or such a row could be dropped merely because a value that a
+    // condition needs is unreadable.
     if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }

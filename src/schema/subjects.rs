@@ -65,8 +65,8 @@ pub struct SchemaChanges {
     /// Whether the waiting events should be routed again, because a refresh has succeeded, failed
     /// permanently or timed out.
     pub should_retry_waiting: bool,
-    /// The topics that have gained a version, or that an encryption rule no longer holds. `None`
-    /// stands for all topics of the route.
+    /// The topics that have gained a version, or whose events no longer wait because of encryption
+    /// rules. `None` stands for all topics of the route.
     pub topics_with_new_versions: Vec<Option<String>>,
 }
 
@@ -220,6 +220,7 @@ impl Subjects {
         }
     }
 
+    /// Records in [`SchemaChanges`] that the events which wait for a refresh must be routed again.
     fn retry_waiting_events(&self, subject: &Subject) {
         // `end_rule_wait` returns true if events were waiting for a first refresh to check the
         // subject's encryption rules. A parked event that was retried meanwhile did not wait. It
@@ -230,6 +231,8 @@ impl Subjects {
         self.changes.lock().should_retry_waiting = true;
     }
 
+    /// Records in [`SchemaChanges`] that the rejected events of the subject's topics must be
+    /// retried.
     fn retry_rejected_events(&self, subject: &Subject) {
         let topic = match &self.kind {
             SubjectsKind::Single(_) => None,

@@ -14,8 +14,8 @@ use crate::actions::{
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
-/// Draws the actions of one history from its keys, topics and kinds of event. A repeated entry is
-/// more likely.
+/// Draws the actions of one history from its keys, topics and kinds of event. A value that occurs
+/// several times in one of these lists is drawn more often.
 struct Generator {
     rng: SmallRng,
     keys: Vec<u8>,
@@ -176,7 +176,8 @@ pub fn column_hold_history(seed: u64) -> History {
     actions.retain(|action| {
         !matches!(action, Action::Outage(..) | Action::LongOutage(..) | Action::Isolate(..))
     });
-    // The backend suspends table reads during a hold, so their rows never reach the core with one.
+    // The backend suspends its reads of a table during a column hold, so no resent or backfilled
+    // row reaches the core with a hold.
     actions.retain(|action| !matches!(action, Action::Resend(_) | Action::ReadTable(_)));
 
     // The inverted seed makes these choices independent of the ordinary history's.
@@ -215,7 +216,7 @@ pub fn pause_history(seed: u64) -> History {
     History { settings, actions }
 }
 
-/// Runs the seed's ordinary [`history`] with a sink that sends batches in RabbitMQ's place.
+/// Returns the seed's ordinary [`history`], but replaces RabbitMQ with a sink that sends batches.
 pub fn request_batch_history(seed: u64) -> History {
     let History { mut settings, mut actions } = history(seed);
     if !settings.contains(&Setting::Webhook) {
@@ -371,7 +372,7 @@ impl Generator {
         if self.rng.random() {
             Action::Outage(broker, events)
         } else {
-            // A long outage also exceeds the WAL budget.
+            // A long outage also exceeds the WAL budget, and can take the chosen broker down too.
             let is_broker_down = self.rng.random();
             Action::LongOutage(broker, events, is_broker_down)
         }

@@ -78,6 +78,7 @@ fn events_per_second(event_count: usize, quota: Option<Quota>) -> usize {
     let mut wal = Wal::default();
     let start = wal.advance();
     let (_, mut content) = MemoryStore::default().open(start, &mut wal);
+    // Without receipts, any store job means that an event is being parked.
     content.takes_receipts = false;
     let is_shared = quota.is_some_and(|quota| quota.scope == FailureScope::Sink);
     commit_backlog(&mut wal, event_count, if is_shared { SHARING_DESTINATIONS } else { 1 });
@@ -93,7 +94,8 @@ fn events_per_second(event_count: usize, quota: Option<Quota>) -> usize {
             core.step(now, Input::SinkReports, &mut effects);
         }
         while stream.received() < wal.end() && core.accepts_batch() {
-            let share = window.try_reserve(1).unwrap();
+            let reserved_bytes = 1;
+            let share = window.try_reserve(reserved_bytes).unwrap();
             let batch = Batch { share, changes: stream.read(&wal, MAX_CHANGES_PER_READ) };
             core.step(now, Input::Batches(&mut iter::once(batch)), &mut effects);
         }
@@ -174,6 +176,7 @@ impl Quota {
     }
 }
 
+/// The simulated receiver, which enforces the quota and checks the order of each key's events.
 #[derive(Debug, Default)]
 struct Queue {
     mailbox: Mailbox,
@@ -223,6 +226,7 @@ impl Queue {
         } else {
             self.saved_calls = self.saved_calls.saturating_sub(1);
             for Entry { event_id, .. } in entries {
+                // The keys take turns, so `event_id / KEYS` events of this key precede the event.
                 let stored = self.stored_per_key.entry(event_id % KEYS).or_default();
                 assert_eq!(
                     *stored,

@@ -2,8 +2,8 @@
 //! retention: which tables and publications relays read, whether two of them conflict, and what
 //! dropping one would delete.
 //!
-//! The state row reuses the column `resend` for
-//! the registry, which has nothing to do with resending.
+//! The state row stores the registry in the column `resend`, although the registry has nothing to
+//! do with resending.
 //!
 //! In a [`StoredState`], `row` is the relay row, and `saved_state` is the content of the state row.
 
@@ -134,8 +134,8 @@ pub async fn explain_missing_tables(
     session: &SqlSession,
     coverage: &mut Coverage,
 ) -> Result<(), Failure> {
-    // `omissions` has a failure for each thing that the publication lacks, and `missing` has the
-    // indexes of those about missing tables.
+    // `coverage.omissions` has a failure for each thing that the publication lacks, and
+    // `coverage.missing` has the indexes of those about missing tables.
     for (index, name) in &coverage.missing {
         if let Some(failure) = coverage.omissions.get_mut(*index) {
             *failure = missing_table_failure(session, name).await?;

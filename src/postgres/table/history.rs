@@ -83,8 +83,8 @@ pub struct ColumnHistory {
     /// so that an entry which was written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
-    /// For each entry `NAME: NAME` of that setting, the column that had the name when the entry
-    /// was first seen.
+    /// An entry `NAME: NAME` of `former_columns` confirms that an ambiguous name means the column
+    /// that has taken it. This is the column that had the name when each such entry was first seen.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     confirmed: BTreeMap<String, i16>,
 }
@@ -303,9 +303,10 @@ impl ColumnHistory {
         })
     }
 
-    /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has
-    /// taken another column's configured name. Following that rename would bind both names to
-    /// one column.
+    /// Resolves a configured `name` that no column has any more, if its column has taken the
+    /// configured name of a second column. Following that rename would bind both names to one
+    /// column. Returns the second column instead, provided that `former_columns` declares `name` as
+    /// its predecessor.
     fn reassigned_column(
         &self,
         name: &str,
@@ -427,9 +428,9 @@ impl ColumnHistory {
     /// column. Otherwise the new column is a plain replacement, as when a migration builds a
     /// `bigint` ID beside the old one and then gives it the old name.
     ///
-    /// The name is ambiguous if the previous column still exists, and events already use `new` for
-    /// something else, or two columns of one type have swapped names, or a fresh column has
-    /// taken the name.
+    /// The name is ambiguous if the previous column still exists and one of these holds: events
+    /// already use `new` for something else, two columns of one type have swapped names, or a fresh
+    /// column has taken the name.
     ///
     /// A column is *fresh* if the relay has seen it under no other name. A replacement that was
     /// built and renamed between two observations looks fresh too. It is accepted if it is the ID,
@@ -477,6 +478,7 @@ impl ColumnHistory {
     /// latest names. A restored dump also keeps the columns in order, so with `is_restored`,
     /// position identifies those that were renamed just before the dump.
     fn renumbered(&self, current: &CurrentColumns, is_restored: bool) -> Self {
+        // This history knows only the current names of the columns, and no earlier ones.
         let mut blank = Self::default();
         blank.record_columns(current);
         let old_numbers: Vec<i16> =

@@ -39,7 +39,7 @@ const BROKER_URL_SCHEMES: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sa
 pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
     let mut invalid = Vec::new();
 
-    // One usable address is enough, because librdkafka ignores the others.
+    // One usable address is enough, because librdkafka ignores the unusable ones.
     if config.brokers.iter().all(|broker| has_unsupported_scheme(broker)) {
         let failure =
             Failure::configuration("`brokers` has a URL scheme that Kafka does not support")

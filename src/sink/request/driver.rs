@@ -87,8 +87,8 @@ impl<C: Connector> RequestDriver<C> {
     /// In the last two cases, it first awaits the requests in flight. An abandoned request
     /// could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
-        // A sink uses only one of these two sets of requests, so that a sink without batches
-        // allocates nothing for them.
+        // A sink uses either `singles` or `batches`. They are separate so that a sink which sends
+        // single events allocates nothing for batches.
         let mut singles = FuturesUnordered::new();
         let mut batches = FuturesUnordered::new();
         let mut events_in_flight = 0;

@@ -140,8 +140,8 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.relays[relay].kill_instances();
     }
 
-    // Check the keys that earlier resends have listed as incomplete now, because the cancellation
-    // can overwrite their entries.
+    // The cancellation can overwrite the entries of the keys that earlier resends have listed as
+    // incomplete, so check those first.
     walk.check_incomplete_lists()?;
     walk.relays[relay].incomplete.record_disturbance(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];

@@ -114,7 +114,8 @@ async fn every_stray_bucket_reaches_its_shard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
     let mut fixture = Fixture::without_group().await;
-    // Event 2 is in the bucket of event 1, which is three hours older, so no consumer has read it.
+    // No consumer has read event 2, because it is in the bucket of event 1, which is three hours
+    // older.
     let consumed = fixture.keyspace.insert(OutboxRow::aged(1, 0, 6 * 3600)).await;
     fixture
         .keyspace

@@ -138,9 +138,9 @@ impl TableAudit {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
 
-        // A creation time without a time zone can be this far ahead of the real time. It is
-        // subtracted below, so that the receipt horizon cannot pass an undelivered row
-        // because of that error.
+        // A creation time without a time zone can be `lead_micros` ahead of the real time. That
+        // lead is subtracted below, so that it cannot make the receipt horizon pass an undelivered
+        // row.
         let lead_micros =
             comparison.expected.table.creation_time().map_or(0, |column| column.max_lead_micros);
         let undelivered_times =

@@ -5,8 +5,8 @@
 //! has about one row, so a plain join would scan all rows of the relay's `slot` once for each
 //! place.
 //!
-//! After a configuration change, two
-//! events can share a place, so the primary key also has `id_hash`.
+//! After a configuration change, two events can share a place, so the primary key also has
+//! `id_hash`.
 
 use crate::outbox::Place;
 

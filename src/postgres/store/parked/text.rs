@@ -56,7 +56,7 @@ impl TextEncoding {
     }
 
     /// Replaces each character that the database cannot store with `?`. This loses information, so
-    /// it is only for messages.
+    /// it is only for descriptions such as a failure's reason, and not for an event's values.
     pub(super) fn replace_unsupported(self, text: &str) -> String {
         let is_supported = |c: char| c != '\0' && (self == Self::Unicode || c.is_ascii());
         text.chars().map(|c| if is_supported(c) { c } else { '?' }).collect()

@@ -234,6 +234,7 @@ pub(super) fn unfinished_shard_column(config: &TableConfig, new: &str, old: &str
 pub(super) fn accept_rows(config: &TableConfig, names: &[&str]) -> String {
     let mut proposal = config.former_columns.clone();
     for name in names {
+        // For a problem without a predecessor, `propose` adds a `null` entry.
         propose(&mut proposal, name, ColumnProblem::NotInRow { predecessor: None });
     }
     apply_setting(config, &proposal)
@@ -310,6 +311,7 @@ pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &st
         .fix(format!("{condition}{change}, and reload the relay"))
 }
 
+/// Returns the instruction to set the table's `former_columns` to this value and reload the relay.
 fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String {
     let entry = |(name, former): (&String, &Option<String>)| {
         format!("{}: {}", yaml_name(name), former.as_deref().map_or("null".to_owned(), yaml_name))

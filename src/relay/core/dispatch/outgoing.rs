@@ -135,7 +135,7 @@ impl SinkDispatcher {
     }
 
     /// Enables adaptive batching, which delays a backlog by up to `max_delay` to form larger
-    /// batches, unless the sink has a rate limit.
+    /// batches. A sink with a rate limit never batches in this way.
     ///
     /// The rate limiter already releases events in bursts. Combining the two would also starve some
     /// lanes: batching sorts the events by lane, so the first lanes would use up each burst.
@@ -297,8 +297,8 @@ impl SinkDispatcher {
         self.order.is_any_in_flight(|unsettled| unsettled.event.destination == *destination)
     }
 
-    /// Whether the sink has a new or resent event whose destination is not blocked. Retries and
-    /// lookahead probes do not count, because they are likely to fail again.
+    /// Whether the sink is not paused, and has a new or resent event whose destination is not
+    /// blocked. Retries and lookahead probes do not count, because they are likely to fail again.
     pub fn has_deliverable_events(&self) -> bool {
         let is_deliverable = |unsettled: &Unsettled| {
             let destination = unsettled.event.destination.name();
@@ -435,7 +435,7 @@ impl SinkDispatcher {
         }
 
         // With `Pace::OneByOne`, each lane sends one event at a time, so there is nothing to batch,
-        // and `Urgent` turns off the delays.
+        // and `Load::Urgent` turns off the delays.
         let load = if self.order.pace() == Pace::Normal { load } else { Load::Urgent };
         let batching_allows_sending = match &mut self.batching {
             Some(batching) => batching.release(load, now),

@@ -62,7 +62,7 @@ fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
 }
 
 /// Returns a streaming relay with one connected sink, and a sample in which its slot is active and
-/// 2 KiB behind.
+/// 2 KiB behind. The relay's `state_since` keeps its default, so its problems are dated 1970.
 fn healthy() -> (RelayStatus, SlotReport) {
     let relay = RelayStatus {
         state: State::Streaming,
@@ -406,6 +406,7 @@ fn a_status_with_unknown_or_missing_fields_is_parsed() {
     assert_eq!(status.relay.state, State::Standby { holder: "pid 7".to_owned() });
     // The document has neither the slot's name nor its statistics.
     assert!(render(&status, NO_EARLIER_STATUS).contains("slot        unknown: unknown\n"));
+    // The field `state` is required, so a document without it is rejected.
     assert!(
         StatusSnapshot::deserialize(&json!({"name": "orders"})).is_err(),
         "a relay gives its state"

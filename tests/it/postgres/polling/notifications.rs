@@ -105,18 +105,18 @@ async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
         writer.run(insert).await;
         reader.read_count(count);
     }
-    assert_eq!(reader.read_to_end().len(), 10, "nothing is sent twice");
+    assert_eq!(reader.read_to_end().len(), 10, "an event was sent twice");
     drop(relay);
 
-    // `drop` removes only the relay's own triggers. The last relay also removes the schema, and
-    // inserts still work.
+    // `pgoutbox drop` removes only the relay's own triggers. Dropping the last relay also removes
+    // the schema `pgoutbox`, and inserts still work.
     let count_triggers = "SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'pgoutbox%'";
     let output = drop_relay(database, &outbox.settings);
     assert_eq!(output.matches("dropped  trigger").count(), 2, "{output}");
     assert_eq!(
         database.sql().value(count_triggers).await.as_deref(),
         Some("2"),
-        "the other relay's"
+        "only the other relay's two triggers must remain"
     );
     drop_relay(database, &other_relay);
     assert_eq!(database.sql().value(count_triggers).await.as_deref(), Some("0"));
@@ -142,6 +142,7 @@ async fn a_relay_behind_a_pooler_delivers_without_notifications(server: Server) 
         reader.read_count(usize::try_from(n).unwrap());
     }
 
+    // The relay must not leave one of the pooler's server connections listening.
     let listening = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND datname = current_database()";
     assert_eq!(outbox.database.sql().value(listening).await.as_deref(), Some("0"));
     let checked = Relay::command(&settings, "check", &[]);

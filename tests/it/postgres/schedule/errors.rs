@@ -118,6 +118,7 @@ async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
     fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} ENABLE ROW LEVEL SECURITY")).await;
     fixture.add_events("hidden", "0").await;
     assert!(fixture.run_command("wait", &[]).unwrap_err().contains("row-level security"));
+    // `add_events` gives every event the key `k`.
     assert!(fixture.run_command("trace", &["--key", "k"]).unwrap().contains("delivered"));
     // The key `other` has no event in the outbox. It might have one in the unreadable schedule
     // table, so `trace` must fail.
@@ -127,6 +128,8 @@ async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
 }
 
 async fn the_fix_for_a_replaced_enum_works(server: Server) {
+    // The outbox's `schedule_id` has the name of a bookkeeping column of the schedule table, which
+    // must not prevent the move.
     let table = "CREATE TYPE kind AS ENUM ('a');
                  CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
                      kind kind DEFAULT 'a', schedule_id text)";
@@ -145,8 +148,9 @@ async fn moving_stops_while_the_columns_differ(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.add_events("a", "-1 hour").await;
     // A row is overdue from the later of its due time and its creation, so backdate the creation
-    // too. Then give `payload` another type than in the outbox, which stops the moves. The
-    // outbox's additional column `harmless` must not stop them.
+    // too. Then give `payload` another type than in the outbox, which stops the moves, and a
+    // default that the fix must remove. The outbox's additional column `harmless` must not stop the
+    // moves.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {SCHEDULE_TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;

@@ -14,15 +14,16 @@ const ROW_VERSIONS_SQL: &str = "
     SELECT slot, xmin FROM pgoutbox.relay
     WHERE slot LIKE '%/instances/state' OR slot LIKE '%/request/state' ORDER BY slot";
 
-/// How many periods a test watches the rows, at most, until it sees one period without a write. The
-/// first may still have a write, because an alert or a count can change shortly after the events
-/// are parked. If the instances wrote a heartbeat, every period would have one.
+/// For how many periods a test watches the rows before it fails, if none of them is free of writes.
+/// The first may still have a write, because an alert or a count can change shortly after the
+/// events are parked. If the instances wrote a heartbeat, every period would have one.
 const MAX_WATCHED_PERIODS: usize = 3;
 
 async fn idle_instances_do_not_write_their_rows(server: Server, mode: Mode) {
     let fixture = Fixture::new(server, mode).await;
     let (mut active, mut standby) = fixture.start_pair().await;
     fixture.park_invoices(2).await;
+    // The standby forwards this request, which creates the request row.
     run_parked_ok(&standby.settings, &["retry", "--all"]);
     let reports_both =
         |it: &Value| it["active"]["parked"]["events"] == 2 && has_kind(&it["attention"], "parked");
@@ -42,7 +43,8 @@ async fn idle_instances_do_not_write_their_rows(server: Server, mode: Mode) {
     panic!("the idle instances keep writing their rows");
 }
 
-/// Neither a relay's previous session nor its predecessor counts as another instance.
+/// Neither a relay's previous session nor the process that ran before it counts as another
+/// instance.
 async fn a_lone_relay_writes_neither_row(server: Server, mode: Mode) {
     let fixture = Fixture::new(server, mode).await;
     let mut first = Instance::start_active(&fixture.settings).await;
@@ -67,6 +69,7 @@ async fn drop_deletes_both_rows_while_another_relay_remains(server: Server) {
     Relay::init(&other, &admin_url);
 
     let (mut active, mut standby) = fixture.start_pair().await;
+    // The standby forwards this request, which creates the request row.
     let (code, body) = standby.post_parked(&json!("refresh")).await.unwrap();
     assert_eq!(code, 200, "{body}");
     standby.relay.kill();
@@ -78,7 +81,7 @@ async fn drop_deletes_both_rows_while_another_relay_remains(server: Server) {
     assert!(fixture.is_true(has_only_other_relay).await);
 }
 
-/// Returns the name and the `xmin` of each of the two rows that exists.
+/// Returns the name and the `xmin` of the two rows, as far as they exist.
 async fn row_versions(fixture: &Fixture) -> Vec<Vec<Option<String>>> {
     fixture.database.sql().rows(ROW_VERSIONS_SQL).await
 }

@@ -62,14 +62,15 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
     // row is gone.
     let examined = count("with_row") + count("without_row");
     if count("different") != different || examined != debezium_records.len() {
-        return Some(format!("{different} of {} differ, but: {report}", debezium_records.len()));
+        let total = debezium_records.len();
+        return Some(format!("expected {different} of {total} to differ, but got {report}"));
     }
 
     // A case without differences must also pass after its rows are deleted. Each case has its
     // outbox in a schema of its own name.
     fixture.database.sql().run(&format!("TRUNCATE {}.outbox", case.name)).await;
     let (passed, report) = verify(&settings, &["--migration"]);
-    (different == 0 && !passed).then(|| format!("without rows: {report}"))
+    (different == 0 && !passed).then(|| format!("fails once the rows are deleted: {report}"))
 }
 
 /// Reduces `record` to what the command compares, which excludes the timestamp, Debezium's context

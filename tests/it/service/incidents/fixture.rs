@@ -69,9 +69,11 @@ impl Fixture {
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.slot", "orders")
             .with("source.postgres.publication", "orders")
+            // With this small window, a backfill cannot read far ahead of its deliveries.
             .with("source.postgres.window.events", 50)
-            // The WAL budget is how much WAL the slot may retain during an outage before the relay parks the waiting events. `LostSlot`
-            // lowers `max_slot_wal_keep_size`, which would shrink that budget, and so could also cause `Parked`.
+            // The WAL budget is how much WAL the slot may retain during an outage before the relay
+            // parks the waiting events. `LostSlot` lowers `max_slot_wal_keep_size`, which would
+            // shrink that budget, and so could also cause `Parked`.
             .with("source.postgres.wal_budget", "off")
             .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka_proxy.port()))
             .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit_proxy.port()))
@@ -121,6 +123,7 @@ impl Fixture {
             Incident::AllBrokersDown => {
                 self.rabbit_proxy.close().await;
                 self.kafka_proxy.close().await;
+                // This gives the Kafka sink an event that it cannot deliver.
                 sql.run(&insert_sql("order", 1)).await;
             }
             Incident::LostSlot => {
@@ -128,6 +131,7 @@ impl Fixture {
                 let other = self.database.connect().await;
                 other.run("BEGIN; CREATE TABLE held ()").await;
                 self.set_max_slot_wal_keep_size("1MB").await;
+                // Write further WAL segments until a checkpoint invalidates the slot.
                 while sql.value("SELECT wal_status FROM pg_replication_slots").await.unwrap()
                     != "lost"
                 {

@@ -74,6 +74,7 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
     let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    // The long timeout keeps a hanging request in flight for the rest of the test.
     fixture.set_config("sinks.out.http.timeout", json!("5m"));
     let sql = fixture.outbox.database.sql();
     let name = fixture.outbox.database.name();
@@ -129,6 +130,7 @@ async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
     let run = async |mut fixture: Fixture| {
+        // The long timeout keeps a hanging request in flight until the relay is killed.
         fixture.set_config("sinks.out.http.timeout", json!("5m"));
         let sql = fixture.outbox.database.sql();
         let name = fixture.outbox.database.name();

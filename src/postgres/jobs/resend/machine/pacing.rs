@@ -16,7 +16,7 @@ use super::interface::ResendLimits;
 /// The size limit of a page. At most two pages are in flight.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
 const MAX_PAGE_EVENTS: usize = 500;
-/// A slower acknowledgement reduces the depth, and a faster one increases it.
+/// An acknowledgement that takes longer than this reduces the depth, and any other increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
 /// The lowest depth. It allows one event of a key to be in flight, while the next waits in the
 /// core's queue.
@@ -140,7 +140,7 @@ impl Pacing {
     /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count
     /// against the rate limit.
     pub(super) fn on_read(&mut self, read: usize, wanted: usize, paced: usize, now: Instant) {
-        // The estimate drops to the rows that fit, and doubles if all of them did.
+        // `page_rows` drops to the number of rows that fit, and doubles if all of them did.
         self.page_rows =
             if read < wanted { read.max(1) } else { (self.page_rows * 2).min(MAX_PAGE_EVENTS) };
         self.last_read_at = now;

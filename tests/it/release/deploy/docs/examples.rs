@@ -65,8 +65,8 @@ fn load(block: &str) -> Result<Option<Config>, String> {
         return Ok(None);
     }
 
-    // An example that says how to reach its database must load as it is. Any other is an excerpt,
-    // which is completed first.
+    // An example that says how to reach its database must load as it is. Any other example, and any
+    // configuration within Helm values, counts as an excerpt, which is completed first.
     let is_complete = ["/source/postgres/url", "/source/cassandra"]
         .iter()
         .any(|pointer| document.pointer(pointer).is_some());
