@@ -217,9 +217,9 @@ fn main() {
     runtime.block_on(async {
         let mut report = Report::new();
 
-        // `selects_only` is true if `BENCH_ONLY` selects nothing outside the given group. The next
-        // five groups do not use the shared servers, so the program then ends without
-        // starting those. `compare` and `outage` run only when selected alone.
+        // The next five groups do not use the shared servers. If `BENCH_ONLY` selects only one of
+        // these groups, the program ends without starting those servers. `compare` and `outage` run
+        // only in that case.
         if report.selects_only("compare") {
             compare::run_selected(&mut report).await;
             return report.finish();

@@ -165,9 +165,9 @@ impl RouteConfig {
     /// the location of the setting that uses it, and whether its value decides the event's
     /// route or destination.
     pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
-        // `templates` pairs each template with whether it decides the destination. That is set to
-        // false for the dead-letter target, which has no influence on where an event is normally
-        // sent.
+        // `TargetConfig::templates` pairs each template with whether it decides the destination.
+        // That flag is set to false for the dead-letter target, which has no influence on where an
+        // event is normally sent.
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
         let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
@@ -229,6 +229,8 @@ pub(super) fn parse_routes(
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
+    // The only sink has no default destination, so a route must name one. `rules.word` is the
+    // sink's term for a destination, such as `queue`.
     if let [(name, Some(sink))] = sinks
         && let Some(rules) = sink.name_rules()
         && rules.default == DefaultName::Required

@@ -131,8 +131,7 @@ pub struct Receipts {
 
 impl<'a> EventIdentity<'a> {
     pub fn of(event: &'a OutboxEvent) -> Self {
-        // Despite its name, this is the row's creation time, from the column that was chosen for
-        // receipts.
+        // `receipt_time` is the row's creation time, from the column that was chosen for receipts.
         let created = event.receipt_time();
         Self { shape: &event.shape, id: event.text(Role::Id).unwrap_or_default(), created }
     }

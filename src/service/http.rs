@@ -253,7 +253,8 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let is_get = request.method() == Method::GET;
     let path = request.uri().path();
-    // `operator` handles the requests that start an action, such as a POST to `/parked`.
+    // `operator` handles `/parked` and `/check`. `console` handles pauses, resends and the lists of
+    // parked events.
     let mut response = if operator::handles_path(path) {
         Box::pin(operator::respond(request, addresses, endpoint)).await
     } else if path == reload::PATH {
@@ -334,8 +335,8 @@ fn readiness(status: &StatusSnapshot, query: &str) -> Response<Full<Bytes>> {
         (_, reason) => format!("{name}: {reason}\n"),
     };
 
-    // The two tests of readiness differ only with `?rollout`, which can reject a ready relay or
-    // accept a blocked one. The problems are listed in both cases.
+    // `is_ready` differs from `state.is_ready()` only with `?rollout`, which can reject a ready
+    // relay or accept a blocked one. The problems are listed in both of these cases.
     if has_flag("verbose") || !is_ready || !state.is_ready() {
         for problem in &status.problems {
             text += &format!("{}: {}\n", problem.severity.name(), escape(&problem.cause));

@@ -286,8 +286,8 @@ impl SinkClient for KafkaSink {
         LaneLimit::SlowStart
     }
 
-    /// Returns the lane of the event's partition, or the topic's waiting lane. An event without a
-    /// key is partitioned by its ID.
+    /// Returns the lane of the event's partition or the topic's waiting lane, and whether that lane
+    /// accepts events now. An event without a key is partitioned by its ID.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
         let mut state = topic.lock();
@@ -428,7 +428,8 @@ impl SinkClient for KafkaSink {
         self.driver.unpark();
     }
 
-    /// Describes the quota. Azure Event Hubs has different quotas, and so gets its own description.
+    /// Describes the quota by which the brokers throttle the sink, if they do. Azure Event Hubs has
+    /// different quotas, and so gets its own description.
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
         let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
@@ -496,8 +497,9 @@ fn send(
 ///
 /// For a row that was read from its table, the creation time stands in for the commit time. It is
 /// hours ahead if the column holds local time east of UTC, and Kafka 4 rejects such a record by
-/// default. Replacing it only here also covers the events that are already parked, and keeps the
-/// value and headers of a redelivered event the same.
+/// default. The time is replaced here, and not when the event is read or routed. That also covers
+/// the events that are already parked, and keeps the value and headers of a redelivered event the
+/// same.
 fn timestamp_millis(event: &RoutedEvent) -> Option<i64> {
     /// How far ahead a commit time may be, so that ordinary clock skew does not give a duplicate
     /// another timestamp.

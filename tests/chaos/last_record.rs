@@ -69,6 +69,7 @@ impl Walk<'_> {
         for reason in exempt_keys.iter().filter_map(|key| key.exemption) {
             self.totals.add(EXEMPTIONS_SECTION, reason, 1);
         }
+        // The next settle point checks only the keys that receive another record until then.
         self.last_records.clear();
         Ok(())
     }
@@ -187,6 +188,7 @@ impl Walk<'_> {
         // `newest`, which it already has.
         let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last_obligation = last.obligations.get(&relay)?;
+        // `resends` counts the deliveries of `last` that came from a resend.
         let first_went_to_other_sink = last_obligation.resends == 0
             && last_obligation.delivered_to_sinks.first() != Some(&sink);
         (deduplicates && first_went_to_other_sink)

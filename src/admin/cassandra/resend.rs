@@ -231,7 +231,8 @@ impl ResendStore for GroupResends {
             .max_by_key(|stored_request| stored_request.asked_at)
             .ok_or_else(no_resend_failure)?;
 
-        // A shard that has not started this request gets the default state.
+        // Collect the resend's state in each shard that has this request. A shard that has not
+        // started it yet gets the default state.
         let mut states = Vec::new();
         for (_, progress, stored_request) in &shards {
             if stored_request.as_ref().is_some_and(|stored| stored.asked_at == request.asked_at) {
@@ -250,8 +251,8 @@ impl ResendStore for GroupResends {
         // Detect a relay of an earlier release. It would ignore an extension and resend the wrong
         // events, so a request with an extension hides its topics: they are stored in the
         // extension, and `from` is left empty. Such a relay then ends the resend without sending
-        // anything. Unlike a current relay, it does not set `is_extended`, which confirms that the
-        // extension was read.
+        // anything. Only a current relay sets `is_extended` in its state, to show that it has read
+        // the extension.
         //
         // A forced cancellation also empties `from`, so canceled requests are excluded.
         if request.from.is_empty()

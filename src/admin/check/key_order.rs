@@ -153,7 +153,8 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
         let fix = match (key.is_absent(), key.order_by_with(name)) {
             (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),
             (true, None) => "`key: null`".to_owned(),
-            // A message group per tenant or account is usually intended.
+            // If the message key is a single column, one message group for each of its values, such
+            // as each tenant or account, is usually intended.
             (false, Some(_)) if !rules.has_partitions && message_key.parts.len() == 1 => format!(
                 "`key: {}`; or, for one ordered group per `{name}`, `{}` in the table's settings",
                 key.suggested_message_key(),

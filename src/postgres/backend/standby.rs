@@ -75,9 +75,9 @@ struct HolderObservation {
 /// another client.
 #[derive(Debug, Default)]
 pub struct Standby {
-    /// The PID of this relay's own walsender, if its last failed session ended because that did
-    /// not answer. Such a process can keep the slot, and must not be taken for an active
-    /// instance.
+    /// The PID of this relay's own walsender, if the relay's last failed session ended because the
+    /// walsender did not answer. Such a process can keep the slot, and must not be taken for an
+    /// active instance.
     pub abandoned_walsender: Option<i32>,
     last_observation: Option<HolderObservation>,
     /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it
@@ -154,9 +154,9 @@ impl Standby {
         let Some(holder) = holder else { return State::Blocked { reason: held } };
         let terminate =
             format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
-        // Silence suggests a dead holder only if its updates would show. `reported`, the time of
-        // the last update, is `None` unless our role has `pg_monitor`. A walsender that is
-        // busy decoding may not have read the latest updates yet.
+        // Silence suggests a dead holder only if this standby could see its status updates.
+        // `holder.reported`, the time of the last one, is `None` unless our role has `pg_monitor`.
+        // A walsender that is busy decoding may not have read the latest updates yet.
         let can_see_updates = holder.reported.is_some() && !holder.is_busy;
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(

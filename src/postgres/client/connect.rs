@@ -37,7 +37,8 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
             return Err(failure);
         }
         // Start an attempt on the next server. If all servers have been tried and some attempts are
-        // still running, only wait for those.
+        // still running, only wait for those. Once all have failed, `try_next` returns their
+        // combined failure.
         if attempts.is_empty() || servers.has_next() {
             let server = servers.try_next()?;
             attempts.push(async move { (connect_to(&server, application_name).await, server) });
@@ -74,6 +75,8 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
     let doing = format!("connecting to `{settings}`");
     let connected = async {
         let explain_pooler = |failure| settings.explain_if_pooler(failure);
+        // Where a pooler is not allowed, the login passes `DIRECT_OPTION`, which a pooler rejects
+        // or does not forward. `REQUIRE_DIRECT_SQL` below fails unless it has reached the server.
         let options = if settings.may_be_pooled { "" } else { DIRECT_OPTION };
         let logged_in = log_in(settings, application_name, options, &doing).await;
         let (client, connection) = logged_in.map_err(explain_pooler)?;

@@ -13,8 +13,9 @@
 //!
 //! `work` runs these stages in steps, so that its caller can pause. Beforehand, `table` finds the
 //! column that gives a row's age, and the [`CleaningMethod`]: deleting rows or dropping partitions.
-//! `unfinished` finds the rows that a framework still needs for work of its own, which are kept
-//! too. `transaction` identifies an open transaction that delays the deletion, for the report.
+//! `unfinished` finds the rows that the application's outbox framework still needs for work of its
+//! own, which are kept too. `transaction` identifies an open transaction that delays the deletion,
+//! for the report.
 //!
 //! Partitions are dropped through the SQL function `pgoutbox.drop_partition`.
 

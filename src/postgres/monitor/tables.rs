@@ -94,9 +94,9 @@ impl TableMonitor {
         // its gaps are not counted.
         let may_have_gaps =
             stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
-        // A relay in WAL mode whose stored source is still `Tables` is catching up from its tables,
-        // and creates its slot only afterwards. The meter counts its backfill as running
-        // until then.
+        // A relay in WAL mode whose checkpoint still has `Source::Tables` is catching up from its
+        // tables, and creates its slot only afterwards. `backfill_meter` counts its backfill as
+        // running until then.
         let awaits_slot = !is_polling
             && stored.current_state().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
@@ -111,7 +111,8 @@ impl TableMonitor {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
 
-        // A new read error can come from a change that `is_stale` misses, such as one to the
+        // Discard the cached table descriptions if the errors of the pinned tables have changed. A
+        // new error can come from a change that `Catalog::is_stale` misses, such as one to the
         // columns of a table that matches a pattern.
         if let Some((cached, state)) = self.cached_gaps.as_ref().zip(stored.current_state())
             && read_errors(&cached.registry).ne(read_errors(&state.registry))

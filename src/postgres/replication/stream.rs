@@ -50,7 +50,7 @@ pub struct Stream {
     max_frame_bytes: usize,
     /// This is `Some` while an oversized frame is being read.
     oversized: Option<OversizedMessageReader>,
-    /// When the last message was sent, in microseconds since 1970 by the server's clock.
+    /// When the server sent the latest message, in microseconds since 1970 by its own clock.
     pub sent_micros: i64,
 }
 

@@ -116,10 +116,10 @@ pub struct ResendLayout {
     pub database: String,
     /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a resumed job must not send again. The key's
-    /// later events may already have been resent. If a receiver accepted the row the second
-    /// time, and discarded the repeats of those later events as duplicates, the last event that
-    /// it kept would be an old one.
+    /// The rejected rows beyond the cursor, which a resumed job must not send again. The later
+    /// events of such a row's key may already have been resent. If a receiver accepted the row the
+    /// second time, and discarded those later events as duplicates when they came again, the last
+    /// event that it kept would be an old one.
     pub rejected: BTreeSet<RejectedRow>,
     /// The ordering key at the cursor, while it is unfinished.
     pub key: Option<IncompleteKey>,
@@ -162,8 +162,8 @@ impl SelectedRow {
         if values.is_empty() {
             return "false".to_owned();
         }
-        // An unknown time on either side makes the comparison NULL, so such a row is selected by
-        // its ID alone.
+        // `concat` converts the ID to text. If the IDs match, an unknown time on either side makes
+        // the comparison NULL, so such a row is selected by its ID alone.
         format!(
             "((concat({}), {}::timestamptz) IN (VALUES {})) IS NOT FALSE",
             escape_identifier(&table.id_column),

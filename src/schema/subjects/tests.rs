@@ -107,7 +107,7 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     assert!(subjects.take_changes().should_retry_waiting && subject.refresh_failure().is_some());
     assert!(
         verdict_before_answer.request_refresh(at(10)),
-        "it has not tried what the refresh found"
+        "the event was rejected without trying what the refresh found"
     );
     assert!(!must_wait(&subjects, at(10)) && !is_due(2000));
 
@@ -125,7 +125,7 @@ fn events_do_not_wait_after_a_registry_timeout_until_it_answers_again() {
     let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
-    // Every refresh fails transiently, until `REGISTRY_TIMEOUT` is reached.
+    // A refresh fails transiently each second, until `REGISTRY_TIMEOUT` is reached at second 5.
     for second in 0..=5 {
         assert!(must_wait(&subjects, at(0)) && subject.refresh_failure().is_none());
         subject.begin_refresh(at(second * 1000));
@@ -222,12 +222,15 @@ fn a_pinned_shared_schema_waits_for_current_rules_and_follows_their_changes() {
     let at = clock();
     let subjects = Subjects::by_topic(RecordPart::Key, Vec::new(), [version(1)].into(), PINNED)
         .enforcing_rules(at(0));
+    // The topic `early` is first used before the preloaded rules expire, so its events do not wait,
+    // even once its refresh is due.
     assert!(select(&subjects, "early", 1).is_ok());
     subjects.expire_preloaded_rules(at(30_000));
     assert!(select(&subjects, "early", 1).is_ok());
     assert!(subjects.of_topic("early").refresh_rank_if_due(at(0), at(30_000)).is_some());
 
-    // This topic may have got its own subject since the load, so its first event waits.
+    // The topic `late` is first used after they have expired. It may have got a subject of its own
+    // in the registry since the load, so its first event waits.
     let verdict = select(&subjects, "late", 1).unwrap_err().provisional.unwrap();
     assert!(verdict.request_refresh(at(30_000)));
     let subject = subjects.of_topic("late");
@@ -240,6 +243,7 @@ fn a_pinned_shared_schema_waits_for_current_rules_and_follows_their_changes() {
     assert!(matches!(cause, RejectionCause::EncryptionRule(_)));
     subjects.update_hold(&subject, at(32_000), None);
     assert!(select(&subjects, "late", 1).is_ok());
+    // A released topic is listed like one with new versions, so that its events are retried.
     assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
 }
 
@@ -252,6 +256,7 @@ fn a_rule_check_that_has_timed_out_does_not_delay_events_again() {
     let subject = subjects.of_topic("late");
     subject.begin_refresh(at(30_000));
     subjects.check_timeout(&subject, at(35_000));
+    // The timeout lists the topic like one with new versions, so that its events are retried.
     assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
 
     // The registry rate-limits the next refresh, which postpones its timeout to count from 90 s.

@@ -56,6 +56,7 @@ impl ParkedEntry {
     }
 }
 
+/// Returns a page of queues, each with its number of events and its first event.
 pub(super) async fn keys(query: &str, endpoint: &EndpointState) -> Result<Value, Failure> {
     let after: Option<i64> = parse_parameter(query, "after")?;
     let limit = page_limit(query)?;
@@ -64,8 +65,8 @@ pub(super) async fn keys(query: &str, endpoint: &EndpointState) -> Result<Value,
 
     let config = Box::new(for_own_shard(&status.config));
     let list = move || async move {
-        // `open` first awaits a refresh. This one is empty, because `store_halted_events` has
-        // already requested it if it was needed.
+        // `ParkedTable::open` takes a future that performs a refresh. This one does nothing,
+        // because `store_halted_events` has already requested any refresh that was needed.
         let table = Box::pin(ParkedTable::open(&config, /* refresh */ async {})).await?;
         table.list_queues(after, limit).await
     };
@@ -73,6 +74,7 @@ pub(super) async fn keys(query: &str, endpoint: &EndpointState) -> Result<Value,
     let mut page = run_command(LOOKUP_TIMEOUT, list).await?;
     drop(guard);
 
+    // The store pages through the queues by hash. Within the page, list the oldest first.
     page.entries.sort_by_key(|queue| queue.first.summary.place());
     let first_events: Vec<_> = page.entries.iter().map(|queue| &queue.first).collect();
     let retry_times = ask_for_retry_times(&status, &first_events).await;
@@ -89,6 +91,7 @@ pub(super) async fn keys(query: &str, endpoint: &EndpointState) -> Result<Value,
     Ok(json!({"keys": keys, "next": page.next.map(|hash| hash.to_string())}))
 }
 
+/// Returns a page of parked events, which `query` can limit to one queue or key.
 pub(super) async fn events(query: &str, endpoint: &EndpointState) -> Result<Value, Failure> {
     let selection = EventSelection {
         queue: parse_parameter(query, "queue")?,

@@ -64,7 +64,7 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that
 /// backlog.
 pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // A polling relay retains no WAL, and the old binary may lack the setting.
+    // A polling relay retains no WAL, and the old binary may lack `wal_budget`.
     let has_wal_budget = !walk.relays[relay].polls && walk.options.old_binary.is_none();
     if !has_wal_budget {
         return Ok(false);
@@ -86,7 +86,7 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
     let backlog = count_undelivered(walk, relay)?;
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
-    // Wait until 10% to 40% of the backlog has arrived.
+    // Wait until only 60% to 90% of the backlog is left.
     let target = backlog * walk.rng.random_range(60..90) / 100;
     wait_up_to_seconds(30, || Ok(count_undelivered(walk, relay)? <= target))?;
     let left = count_undelivered(walk, relay)?;
@@ -105,8 +105,8 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
     for _ in 0..BACKLOG_TRANSACTIONS {
-        // The walk writes to `KEYS_PER_SOURCE` numbered keys, after skipping the first
-        // `retired_keys`. This thus switches to unused keys.
+        // Switch to unused keys. The walk writes to the `KEYS_PER_SOURCE` keys that follow the
+        // first `retired_keys`.
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
@@ -136,6 +136,7 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
             Ok("kill")
         }
         2 => {
+            // The reloaded configuration lifts the rate limit.
             walk.relays[relay].max_rate = None;
             deployment::reload(walk, relay)?;
             Ok("reload")
@@ -178,6 +179,7 @@ fn reload_or_kill(walk: &mut Walk, relay: usize) -> Result {
         return deployment::reload(walk, relay).map(drop);
     }
     processes::kill(walk, relay)?;
+    // `kill` may have added a fault that keeps the relay down for a few steps.
     walk.end_all_faults()?;
     walk.start_missing_instances(relay)
 }

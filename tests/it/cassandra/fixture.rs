@@ -61,7 +61,7 @@ impl Fixture {
 
     /// Inserts event number `n` with the key `k<key>` and the current time.
     ///
-    /// Prefer to call this while no relay runs. A relay reads only `source.cassandra.delay` behind
+    /// Prefer to call this while no relay runs. A relay stays just `source.cassandra.delay` behind
     /// the present, so it could read past the row's offset before a slow insert has completed.
     pub(super) async fn insert(&self, n: u32, key: u32) -> OutboxRow {
         self.keyspace.insert(OutboxRow::new(n, key)).await
@@ -127,7 +127,8 @@ pub(super) fn event_number_of(record: &Record) -> u32 {
     record.text().parse().unwrap()
 }
 
-/// Returns the event numbers in the order of their first delivery. Tombstones are ignored.
+/// Returns the event numbers in the order of their first delivery. Records without a value are
+/// ignored.
 pub(super) fn deduplicated_numbers(records: &[Record]) -> Vec<u32> {
     let mut seen = HashSet::new();
     records
@@ -170,6 +171,6 @@ pub(super) fn assert_fails_with(settings: &Settings, line: &str, words: &[&str])
 #[track_caller]
 pub(super) fn assert_contains_all(text: &str, words: &[&str]) {
     for word in words {
-        assert!(text.contains(word), "`{word}` in:\n{text}");
+        assert!(text.contains(word), "`{word}` is missing from:\n{text}");
     }
 }

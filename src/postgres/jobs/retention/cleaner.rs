@@ -217,7 +217,8 @@ impl CleanerTask {
 
         let step = loop {
             let (session, generation) = self.session.get_with_generation().await?;
-            // After a reconnect, `verify_server` must rule out a restart or failover.
+            // A new generation means that the session has reconnected, so `verify_server` must rule
+            // out a restart or failover.
             if generation != verified_generation {
                 cleaning.verify_server(session).await?;
                 verified_generation = generation;
@@ -291,6 +292,7 @@ impl CleanerTask {
 
         // Rows that are kept for parked events cause no warning.
         let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
+        // Each `by` names what prevents the deletion, such as a relay that is behind.
         let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
         if self.warning_has_changed(table, WarningSubject::Rows, by.clone())
             && let Some(first) = held.first()
@@ -304,7 +306,7 @@ impl CleanerTask {
                 _ => "they are not known to be processed",
             };
             // `overdue` omits the rows that a resend or a framework needs, so it can be 0 although
-            // rows are kept. Log the larger of the two counts.
+            // rows are kept. Log `first.rows` instead if that is larger.
             let rows = first.rows.max(*overdue);
             warn!(%table, rows, by, fix, "keeping expired rows: {why}");
         }

@@ -38,6 +38,7 @@ impl Message {
             }),
             b'T' => body("Truncate").parse_with(truncate),
             b'O' => body("Origin").parse_with(origin),
+            // `OMITTED_MESSAGE_TAG` marks a logical message whose oversized content was discarded.
             b'M' | OMITTED_MESSAGE_TAG => {
                 let has_content = kind == b'M';
                 body("Message").parse_with(|body| logical_message(body, has_content))

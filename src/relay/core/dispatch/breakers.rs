@@ -249,8 +249,9 @@ impl Breakers {
         Some(closed)
     }
 
-    /// Records that the destination has accepted or rejected an event, and so is available. Removes
-    /// its breaker, and returns its name if that was open.
+    /// Records that the destination has accepted or rejected an event, and so is available. Forgets
+    /// any failure of the event's key, and removes the destination's breaker. If that breaker was
+    /// open, returns the destination's name.
     pub(super) fn on_response(&mut self, event: &RoutedEvent) -> Option<String> {
         for keys in [&mut self.recent_failed_keys, &mut self.older_failed_keys] {
             if !keys.is_empty() {

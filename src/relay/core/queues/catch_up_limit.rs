@@ -45,9 +45,9 @@ impl UsageCeiling {
         let removed = self.previous_usage.saturating_sub(usage);
         self.previous_usage = usage;
 
-        // Above half, the ceiling falls half as fast as the usage, and the difference is the room.
-        // Failing events are parked regardless of the ceiling, so it rises with the usage
-        // if that exceeds it.
+        // While the store is more than half full, the ceiling falls half as fast as the usage, and
+        // the difference is the room. Failing events are parked regardless of the ceiling, and
+        // raise it if they take the usage above it.
         let half = store_limit / 2;
         let lowered = self.ceiling.saturating_sub(removed / 2);
         self.ceiling = if usage <= half { half } else { lowered.max(usage) };

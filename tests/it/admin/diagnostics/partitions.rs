@@ -27,8 +27,8 @@ async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
     let settings = Settings::stdout(&database).with("source.postgres.tables", json!(tables));
 
     let report = check(&settings).await;
-    // Three of the four tables get a warning. It also names the table whose partition key has the
-    // status column `done`.
+    // Each table but `unrelated` gets a warning, which also names the table whose partition key has
+    // the status column `done`. For `nested`, that is its partition `child`.
     for (table, parent) in [("direct", "direct"), ("computed", "computed"), ("nested", "child")] {
         let key = format!("`done` in the partition key of `public.{parent}`");
         let fix = report

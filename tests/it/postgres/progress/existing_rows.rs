@@ -56,6 +56,7 @@ async fn a_corrected_condition_applies_to_existing_rows_only(
     // The first condition misspells the column.
     assert!(!init_succeeds("sqe = 2"));
     assert!(init_succeeds("seq = 2"));
+    // Event 3 fails the condition too, but must be sent because it is written after `init`.
     fixture.insert_event(3).await;
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }

@@ -134,6 +134,7 @@ async fn rows_that_move_during_a_backfill_are_sent_in_order(fixture: Fixture) ->
     }
     let all = Vec::from_iter(1..=90);
     expect_first_deliveries(&relay, &all).await?;
+    // No event may have been sent twice.
     expect_equal(&delivered_numbers(&relay), &all)
 }
 
@@ -185,7 +186,8 @@ async fn poll_without_index(fixture: &mut Fixture) {
     fixture.run_sql("DROP INDEX outbox_xid_seq_idx").await;
 }
 
-/// Checks that delivering 1,000 waiting rows takes about as many table scans as delivering 100.
+/// Checks that delivering 1,000 waiting rows takes about as many table scans as delivering 100. A
+/// streaming relay reads them as a gap, and a polling relay in a round.
 async fn compare_scans_of_two_gaps(mut fixture: Fixture) -> ScenarioResult {
     // A few extra scans are tolerated, because it depends on timing how often the relay polls or
     // checks the table before it stops.

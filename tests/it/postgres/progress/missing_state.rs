@@ -58,6 +58,8 @@ async fn halts_are_reported_after_the_state_is_dropped(fixture: Fixture) -> Scen
     };
     relay.wait_status("the gap", |status| is_halted(status, "publication")).await;
 
+    // Once the publication is repaired, the relay must report the dropped state, until `init`
+    // creates it again.
     fixture.run_sql(PUBLISH_OUTBOX).await;
     fixture.insert_event(1).await;
     relay

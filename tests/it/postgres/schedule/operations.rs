@@ -18,6 +18,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     let subscriber = Fixture::uninitialized_on(&cluster).await;
     publisher.init().unwrap();
     subscriber.init().unwrap();
+    // No relay runs on the publisher, so these two due rows stay in its schedule table.
     publisher.add_events("cancelled,due", "0").await;
     publisher.run_sql(&format!("CREATE PUBLICATION move FOR TABLE {SCHEDULE_TABLE}")).await;
     publisher.query_value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
@@ -36,6 +37,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
         .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
         .await;
 
+    // Cancel one event on the publisher. The subscriber's relay must never send its copy.
     publisher
         .run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'"))
         .await;
@@ -45,7 +47,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     subscriber.run_sql("DROP SUBSCRIPTION move").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
 
-    // Logical replication does not copy sequences, so that of the schedule table's column
+    // Logical replication does not copy sequences, so the subscriber's sequence for the column
     // `schedule_id` is behind the copied rows. `check` warns about it, and `init` advances it.
     // `check` gets another HTTP port, because the running relay has the configured one.
     let findings = check(&subscriber.settings.clone().with_free_http_port()).await;

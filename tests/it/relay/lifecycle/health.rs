@@ -67,5 +67,5 @@ async fn the_confirmed_position_in_the_status_advances_during_a_backlog(server: 
     // The position must have advanced before the whole backlog was delivered.
     let delivered =
         relay.metric("pgoutbox_events_delivered_total", /* labels */ &[]).await.unwrap();
-    assert!(delivered < f64::from(EVENTS), "only at the end");
+    assert!(delivered < f64::from(EVENTS), "the position advanced only after the whole backlog");
 }

@@ -24,6 +24,7 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
     }
 
     let default_limit = settings_for_mode(&database, "wal", json!("public.outbox_*"));
+    // Each `large_payload` exceeds this limit, but not the default one.
     let low_limit = default_limit.clone().with("source.postgres.max_event_size", "4KiB");
     let mut relay = init_and_start_relay(&database, &low_limit).await;
     let large_payload = |n: usize| n.to_string().repeat(100_000);

@@ -66,7 +66,7 @@ async fn replay_a_key(fixture: &mut Fixture, browser: &mut Browser) {
     browser.press_enter().await;
     browser.wait_for("dialog[open]", &["Resend 1 event?", &fixture.topics.name("order")]).await;
     assert_fits_and_has_no_image(browser).await;
-    assert_eq!(fixture.reader.read_to_end().len(), records_before, "the plan has sent an event");
+    assert_eq!(fixture.reader.read_to_end().len(), records_before, "resent before confirmation");
 
     browser.activate(CONFIRM_BUTTON).await;
     // Wait until the dialog has closed. The resend's progress can appear earlier, while the dialog
@@ -77,6 +77,7 @@ async fn replay_a_key(fixture: &mut Fixture, browser: &mut Browser) {
 }
 
 async fn skip_an_oversized_event(fixture: &mut Fixture, browser: &mut Browser) {
+    // Both events have the key `HTML`, so event 3 is parked behind the rejected event 2.
     fixture.write_large_event("order", HTML, 2).await;
     fixture.write_events("order", HTML, 3..=3).await;
     browser.wait_for("#now", &["Some events are stuck", "exceeds", HTML]).await;
@@ -85,6 +86,7 @@ async fn skip_an_oversized_event(fixture: &mut Fixture, browser: &mut Browser) {
         let text = browser.text(section).await.unwrap();
         assert!(!text.contains("exceeds"), "{section} repeats the error: {text}");
     }
+    // The problem's link must lead to the runbook of its alert.
     let read_runbook = "fetch(document.querySelector('#detail a').href).then((it) => it.text())";
     assert!(browser.evaluate(read_runbook).await.as_str().unwrap().contains("PgoutboxParked"));
 
@@ -105,6 +107,7 @@ async fn skip_an_oversized_event(fixture: &mut Fixture, browser: &mut Browser) {
 async fn pause_and_resume(fixture: &mut Fixture, browser: &mut Browser) {
     browser.activate(PAUSE_OR_RESUME_BUTTON).await;
     browser.wait_for("dialog[open]", &["Pause sink events?"]).await;
+    // Enter `HTML` as the reason for the pause. The dialog for resuming shows it again.
     browser.type_text(HTML).await;
     browser.press_enter().await;
     browser.wait_for("#notice", &["Requested a pause"]).await;

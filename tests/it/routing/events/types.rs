@@ -253,7 +253,8 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete && report["events"] == count, "{report:#}");
 
-    // Deliver all rows a third time with a polling relay.
+    // Deliver all rows a third time with a polling relay. It creates no slot, but a new name in
+    // `slot` gives it a stored state of its own.
     let polling = settings
         .with("source.postgres.mode", "table")
         .with("source.postgres.slot", format!("{}_polled", database.name()));

@@ -48,13 +48,13 @@ impl SinkDispatcher {
         self.pause.is_some()
     }
 
-    /// The failure for which the sink's events wait, if it is paused.
+    /// The failure that says why the sink's events wait, if the sink is paused.
     pub fn pause_failure(&self) -> Option<&Failure> {
         self.pause.as_ref().map(|pause| &pause.failure)
     }
 
-    /// Describes the pause, if there is one. The field `events` counts only the events from the
-    /// source that are queued here or in flight.
+    /// Describes the pause, if there is one. `PausedSink::events` counts only the events that are
+    /// queued here or in flight, and that the confirmed position waits for.
     pub fn pause_status(&self) -> Option<PausedSink> {
         let details = self.pause.as_ref()?.details.clone();
         let events = self.origins().filter(|origin| origin.number().is_some()).count() as u64;

@@ -17,7 +17,7 @@ async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: S
     scenario.set_tables(json!([{"table": "app.outbox", "columns": {"aggregate_id": "order_id"}}]));
     scenario.init(&scenario.released_settings(), &[]);
 
-    // The release parks the first event of each of the three keys.
+    // The release parks the first event of each of the three keys, because no route matches them.
     let relay = start_routing_only_live_events(scenario.released_settings()).await;
     let insert = "INSERT INTO app.outbox (id, aggregate_type, order_id, type, payload)
                   SELECT n, 'order', 'outbox' || n % 3, 'unmatched', '{}' FROM generate_series(1, 3) n";
@@ -40,7 +40,8 @@ async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: S
     scenario.insert_events("outbox", "live", 7..=9).await;
     stop_once_all_are_parked(&mut scenario, relay).await;
 
-    // The default route of the second upgrade matches every event.
+    // After the second upgrade, the default route matches every event. `expected` maps each event's
+    // number to the key that it must still have.
     let mut relay = Relay::streaming(&scenario.current_settings()).await;
     scenario.wait_delivered(&mut relay).await;
     for record in relay.printed() {

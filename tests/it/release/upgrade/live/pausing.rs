@@ -40,16 +40,19 @@ async fn roll_back_during_pause(mut scenario: Scenario) {
     scenario.stop(relay, "TERM").await;
     assert!(scenario.delivered.is_empty());
 
-    // Without their rows, the release can take the paused events only from the parking table.
+    // The earlier release ignores the pause. Delete the outbox rows, so that it can take the paused
+    // events only from `pgoutbox.parked`.
     scenario.run_sql("DELETE FROM app.outbox").await;
     scenario.insert_events("outbox", "live", 7..=9).await;
     let mut relay = Relay::streaming(&released).await;
     scenario.wait_delivered(&mut relay).await;
+    // The earlier release never acknowledges a pause, so the current command times out.
     let output = Relay::command(&current, "pause", &["--sink", "out", "--timeout", "1s"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("older release"), "{output:?}");
     scenario.stop(relay, "TERM").await;
 
+    // After the upgrade, the stored pause applies again.
     scenario.insert_events("outbox", "paused", 10..=12).await;
     let relay = Relay::streaming(&current).await;
     scenario.wait_until_true("SELECT count(*) = 3 FROM pgoutbox.parked WHERE id::int >= 10").await;
@@ -63,8 +66,8 @@ async fn alternate_binaries_during_pause(mut scenario: Scenario) {
     let released = with_second_sink(scenario.released_settings());
     scenario.init(&released, &[]);
 
-    // The binaries take turns, and run `n` parks event `n`. Each pauses once, so that the other has
-    // to read its pause.
+    // The binaries take turns, and event `n` is parked in turn `n`. Each binary stores the pause
+    // once, so that the other has to read it.
     for (n, settings) in (1..).zip([&released, &current, &released]) {
         let relay = Relay::streaming(settings).await;
         if n == 1 {
