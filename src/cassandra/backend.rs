@@ -36,8 +36,8 @@ use crate::relay::source::Source as _;
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The owner ID with which this process last tried to take a lease. If the lease still has that
-/// owner, the process can take it again without waiting for it to expire. It belongs to the
-/// process, because a reload replaces the backend.
+/// owner, the process can take it again without waiting for it to expire. This is a static,
+/// because a reload replaces the backend.
 static LAST_OWNER: parking_lot::Mutex<Option<String>> = parking_lot::Mutex::new(None);
 
 #[derive(Debug)]
@@ -84,7 +84,9 @@ impl Backend for Cassandra {
         lease.lock().await.save(&progress).await?;
         info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
 
+        // `progress.position` is a page number. The 0 is `Position::sequence`.
         let start = Position::new(progress.position, 0);
+        // These are the rows of skipped events and dead letters, which must not be sent again.
         let abandoned = store.abandoned();
         let (resender, resend_orders) = Resender::channel();
         let locks = self.locks.clone();
@@ -110,9 +112,9 @@ impl Backend for Cassandra {
         })))
     }
 
-    /// Stores the final progress, and returns `failure` unchanged. The second value would name a
-    /// failure that the next session is likely to meet at the same position. This backend
-    /// detects no such failures, so it is always `None`.
+    /// Stores the final progress, and returns `failure` unchanged. The [`RecurringFailure`] is
+    /// always `None`, because this backend does not detect failures that the next session is likely
+    /// to meet at the same position.
     async fn close_failed_source(
         &mut self,
         _: &Config,

@@ -27,6 +27,7 @@ impl Shape {
     pub fn check_required_roles(&self, config: &TableConfig) -> Result<(), Failure> {
         for (role, source) in Role::ALL.into_iter().zip(&self.roles) {
             if role.is_required() && *source == RoleSource::Missing {
+                // If the table has a column hold, report the hold instead of the missing column.
                 return Err(match &self.bindings.hold {
                     Some(hold) => hold.to_failure(),
                     None => missing_column_failure(config, role, &self.columns),

@@ -374,8 +374,8 @@ impl<'a> Core<'a> {
             // A session that looks ahead cannot confirm, so parking would release no WAL.
             pressure.allowance = 0;
         }
-        // `startup_failure` is obsolete once every sink has found out for itself whether its broker
-        // is reachable.
+        // `startup_failure` says why a sink could not connect at startup. It is obsolete once every
+        // sink has found out for itself whether its broker is reachable.
         if startup_failure.is_some()
             && dispatch.sinks().all(|sink| sink.is_unreachable() || sink.is_connected())
         {
@@ -476,6 +476,7 @@ impl<'a> Core<'a> {
         self.parker.release_live(&mut self.cx, held);
         let unsettled = self.unsettled();
         if unsettled > 0 {
+            // JSON logs keep the field's earlier name, `unsettled`. Text logs show only `events`.
             info!(events = unsettled, unsettled, ?grace, "waiting for acknowledgements");
         }
         self.cx.shutdown.begin(reason, self.cx.now.instant + grace);
@@ -571,8 +572,8 @@ impl<'a> Core<'a> {
         // fit. The conditions below still wait for the events that can be sent or parked.
         let is_stuck = has_pause && self.unsettled() > 0 && self.parker.is_window_full(&self.cx);
         let is_reading = self.intake.wants_changes(&self.cx) && !is_stuck;
-        // A paused event that is left in memory would make the next session repeat the later events
-        // of the other sinks.
+        // Wait until a paused sink's events are parked. One that is left in memory would make the
+        // next session repeat the later events of the other sinks.
         let parks_paused_events = has_pause && self.parker.evicts_paused_events(&self.cx);
         let is_writing = if self.cx.shutdown.is_stopping() || parks_paused_events {
             self.parker.has_pending_writes(&self.cx)
@@ -593,6 +594,7 @@ impl<'a> Core<'a> {
             sink.unsettled_count() > 0
                 && (self.cx.shutdown.is_stopping() || !sink.has_only_test_events())
         };
+        // Also wait for the held events that are retried once newer schemas have been loaded.
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading
             && !awaits_schemas
@@ -607,7 +609,7 @@ impl<'a> Core<'a> {
         if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
             return None;
         }
-        // Intake has a reason if the source itself has halted. Any other halt shows in the relay's
+        // `halt_reason` is set if the source itself has halted. Any other halt shows in the relay's
         // state.
         if let Some(failure) = self.intake.halt_reason() {
             return Some(failure.clone());

@@ -11,8 +11,8 @@
 //!   stated, so that no error is repeated.
 //! - A `Tone` is a severity, which selects a color. An `Advice` is a cause together with its fix.
 //! - `relay.blocked_by` is the oldest unsettled event, `relay.parked.waiting` counts the held
-//!   events, and `relay.parked.settled` the dead ones. A blocked entry without a destination stands
-//!   for its whole sink.
+//!   events, and `relay.parked.settled` the dead ones. In a sink's list `blocked`, an entry without
+//!   a destination stands for the whole sink.
 //! - A gap has a `fix` only if it needs an operator, and concerns the whole slot if it has no
 //!   `table`. `monitor.holding` lists the open transactions that hold the slot back, oldest first.
 //!
@@ -235,6 +235,7 @@ impl Status {
             problem.link_runbook(&self.config.alerts);
         }
         snapshot.attention = list_attention(&snapshot);
+        // The active instance reports its current status, instead of its entry in the roster.
         if own_entry.is_active {
             snapshot.active = ActiveStatus::of(&snapshot);
         }
@@ -430,7 +431,7 @@ mod tests {
     use crate::report::lag::LagReport;
 
     /// Returns a relay that is 500 bytes of WAL behind, and whose oldest unsettled event was
-    /// committed 10 s after the epoch.
+    /// committed 10 s after the Unix epoch.
     fn blocked_relay() -> RelayStatus {
         RelayStatus {
             state: State::Blocked { reason: "topic `a` has no leader".to_owned() },
@@ -461,7 +462,7 @@ mod tests {
     #[tokio::test]
     async fn gauges_reflect_the_current_status() {
         let (sender, status) = status(blocked_relay());
-        // At 12.5 s after the epoch, the oldest event is 2.5 s old.
+        // At 12.5 s after the Unix epoch, the oldest event is 2.5 s old.
         let text = status.metrics_at(Timestamp::from_micros(12_500_000)).unwrap();
         for line in [
             r#"pgoutbox_state{state="blocked",relay="orders"} 1"#,

@@ -250,9 +250,9 @@ pub enum Action {
     /// Starts or continues a resend. The number has two uses, so that one random value can vary
     /// both cases:
     ///
-    /// - If no resend is running, an even number requests a resend of that key, and an odd number a
-    ///   resend of all keys.
-    /// - If a resend is running, it advances by some steps. A higher number gives more steps.
+    /// - If no resend is running, an even number requests a resend of the key with that number, and
+    ///   an odd number a resend of all keys.
+    /// - A running resend advances by some steps. A higher number gives more steps.
     Resend(Key),
     CancelResend,
     FailResendQuery,
@@ -276,7 +276,7 @@ pub enum Action {
     /// Starts a session that reads up to this many unconfirmed events from their table instead of
     /// the WAL.
     ReadTable(usize),
-    /// Ends all faults and pauses.
+    /// Ends all faults, and resumes the paused sinks.
     Heal,
 }
 

@@ -26,6 +26,7 @@ fn a_held_row_parks_its_table_under_every_policy_until_a_reload() {
         // after the crash only the store knows that the table is held.
         actions.extend([ExpectStored(3), ExpectConfirmed, SavePosition, Crash]);
 
+        // The new process must park this event too, although it has another key and topic.
         actions.push(Insert(2, 1, Valid));
         actions.extend(parking_and_retries());
         actions.extend([ExpectStored(4), Reconfigure(SetFormerColumns), Insert(0, 0, Valid)]);

@@ -80,7 +80,7 @@ impl LoadedSchema {
 
     /// Completes the pending refresh, or else begins one if it is due.
     pub fn refresh(&mut self, now: Instant) {
-        // All topics share one subject, so any name finds it.
+        // All topics share one subject, so the empty topic name finds it, here and below.
         let subject = self.subjects.of_topic("");
         if let Some(started_at) = self.refreshing_since.take() {
             // The registry answers with its latest version.
@@ -97,8 +97,9 @@ impl LoadedSchema {
             // While the latest version has an encryption rule, the subject must reject every event,
             // which is called an *encryption hold*.
             let selected = self.subjects.try_versions("", |version| Ok(version.id));
-            assert_eq!(selected.is_err(), self.has_encryption_rule, "the hold is outdated");
-            // Only the later versions accept a number.
+            let is_held = selected.is_err();
+            assert_eq!(is_held, self.has_encryption_rule, "the hold does not match the rule");
+            // The first version rejects a number, so this payload makes `Subjects` try the others.
             let selected = self.subjects.try_versions("", |version| {
                 version.json().unwrap().validate(b"2").map(|()| version.id)
             });

@@ -181,6 +181,7 @@ impl<'a, 'h> Session<'a, 'h> {
         }
 
         let held = self.core.unsettled();
+        // The extra events are among those in the core, so their bound falls as events settle.
         self.extra_events = self.extra_events.min(held);
         self.world.coverage.record_if(
             Reached::WindowFull,
@@ -289,7 +290,7 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::ExpectState(expected) => {
                 let state = self.effects.status.as_ref().map(|status| status.state.name());
-                ensure!(Delivery, state == Some(expected), "the state is {state:?}");
+                ensure!(Delivery, state == Some(expected), "in state {state:?}, not {expected}");
             }
             Action::ExpectInFlight(broker, count) => {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
@@ -460,6 +461,7 @@ impl<'a, 'h> Session<'a, 'h> {
             }
         }
 
+        // A superseded relay cannot rely on its own position, and resumes at the slot's.
         let resume = if self.is_owner() { settled } else { self.world.wal.slot };
         let (situation, exit) = match end {
             SessionEnd::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
@@ -624,6 +626,7 @@ impl<'a, 'h> Session<'a, 'h> {
     /// Queues a store job, and checks that the core limits its pending jobs of that kind.
     fn submit(&mut self, job: StoreJob) -> Checked {
         let id = |place: &Place| self.event_id_at(place);
+        // `name` and `ids` only describe the job, in the trace and in the message of a violation.
         let (name, ids): (_, Vec<usize>) = match &job {
             StoreJob::Park(events) => {
                 ("park", events.iter().map(|event| id(&event.place)).collect())
@@ -653,7 +656,7 @@ impl<'a, 'h> Session<'a, 'h> {
         ensure!(
             Memory,
             is_within_limit || matches!(job, StoreJob::RecordRejection(..)),
-            "two `{name}` jobs are pending"
+            "too many `{name}` jobs are pending"
         );
 
         self.world.coverage.record_if(

@@ -248,8 +248,9 @@ impl<'h> World<'h> {
         self.resolve_columns(first_event_id);
     }
 
-    /// Gives the migrated rows from the ID `first` on their shape under the current configuration,
-    /// in the WAL and in the store. The real backend does that whenever it decodes a row.
+    /// Updates the shape of each migrated row whose event ID is at least `first`, to match the
+    /// current configuration, both in the WAL and in the store. The real backend does that whenever
+    /// it decodes a row.
     pub fn resolve_columns(&mut self, first: usize) {
         for event in self.wal.events[first..].iter_mut().filter(|it| it.kind == Kind::Migrated) {
             event.row.shape = if self.routing.has_column_hold(event) {

@@ -18,8 +18,9 @@ pub struct ResendForecast {
     pub redirect: Option<ResendRedirect>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// The sendable events that the relay may still omit. Their key has parked events, and the
-    /// stored error does not show whether an outage or a rejection has parked them.
+    /// The sendable events that the relay may still omit, because their key has parked events. A
+    /// resend waits for a key that an outage has parked, but omits one that needs an operator, and
+    /// the stored error does not show which applies.
     pub uncertain: u64,
     /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,
@@ -130,8 +131,8 @@ impl ResendForecast {
         destinations
     }
 
-    /// Applies the redirect, if any, to `routed`. Returns `None` if it names another kind of
-    /// destination.
+    /// Applies the redirect, if any, to `routed`. Returns `None` if the redirect names another
+    /// kind of destination than `routed`.
     fn actual_destination(&self, routed: &Destination) -> Option<Destination> {
         match &self.redirect {
             Some(redirect) => redirect.redirect(routed),

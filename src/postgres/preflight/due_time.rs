@@ -12,7 +12,7 @@ use crate::postgres::table::Catalog;
 use crate::report::finding::Finding;
 
 /// The usual names of such a column, in lower case and without underscores. A name such as
-/// `next_attempt_at` is left out, because it delays only a poller's retries.
+/// `next_attempt_at` is left out, because it delays only the retries of a failed delivery.
 const DUE_TIME_NAMES: &str = "availableat availableafter delayuntil delayeduntil deliverat \
     deliverafter dueat enqueuetime executeat notbefore processafter publishat publishafter runat \
     scheduledat scheduledfor scheduledtime sendat sendafter visibleat";

@@ -187,8 +187,8 @@ impl ErrorContext {
         self.rejection(FailureClass::Fixable, "rejects all events", topic, failed)
     }
 
-    /// Builds the failure "topic `name` `verb_phrase`: reason" for a record that the broker has
-    /// found invalid.
+    /// Builds the failure for a record that the broker has found invalid. In its message,
+    /// `verb_phrase` follows the topic's name, and says what the topic did.
     fn rejection(
         &self,
         class: FailureClass,

@@ -1,7 +1,7 @@
 //! Decides when the cluster, a topic or a partition accepts events, and reports why it does not.
 //!
-//! The table shows how a topic's [`Gate`](super::tracker::Gate) changes. The monitor only requests
-//! a replacement, and the driver carries it out.
+//! The table shows how a topic's [`Gate`](super::tracker::Gate) changes. "It" always means the
+//! topic. The monitor only requests a replacement of the producers, and the driver carries it out.
 //!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
@@ -68,8 +68,8 @@ pub(super) struct TopicMonitor {
     /// that ends the block.
     blocks: Blocks,
     /// Whether the relay has reported a full memory window since progress was last sampled. The
-    /// events of a silent leader then hold up all others, so the producers are replaced after only
-    /// the socket timeout.
+    /// events of a silent leader then hold up all others, so the producers are replaced sooner than
+    /// usual: once the socket timeout has passed.
     is_window_full: bool,
     /// Whether the last sample found a stalled partition that is not merely waiting behind other
     /// partitions of a busy leader.

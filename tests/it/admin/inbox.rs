@@ -95,7 +95,7 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     // This file has a copy of the Rust example, `handle`. Running it handles one more message, in
     // addition to the one per language.
     let [code] = fenced_code_blocks(&page, "rust")[..] else { panic!("one block of Rust") };
-    assert!(include_str!("inbox.rs").contains(code), "the page has other code than this file");
+    assert!(include_str!("inbox.rs").contains(code), "the manual's example differs from `handle`");
     let mut client = database.connect().await;
     for _ in 0..2 {
         handle(client.client(), "compiled", "a", 7).await.unwrap();
@@ -189,7 +189,7 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
 
     writing.abort();
     sql.alter_system("synchronous_standby_names", "").await;
-    wait_until("the rule to hold", async || {
+    wait_until("the query to report the row as visible", async || {
         let [is_visible, rows] = visibility_and_row_count(sql, "the primary", &event).await;
         (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })
@@ -208,7 +208,7 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
     assert_eq!(visibility_and_row_count(&standby_sql, "a standby", &event).await, ["f", "0"]);
 
     standby_sql.run("SELECT pg_wal_replay_resume()").await;
-    wait_until("the rule to hold", async || {
+    wait_until("the query to report the row as visible", async || {
         let [is_visible, rows] = visibility_and_row_count(&standby_sql, "a standby", &event).await;
         (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })

@@ -94,7 +94,8 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    assert_eq!(skip("b"), "", "this process knows that the broker returned it");
+    // This process knows that the broker returned the event, so it has no reason to warn.
+    assert_eq!(skip("b"), "", "the skip warned of an event that no queue has received");
 
     relay.terminate().await;
     let _relay = Relay::streaming(&fixture.settings).await;

@@ -419,8 +419,8 @@ impl Session<'_, '_> {
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         if let SessionEnd::SourceLost(_) = end {
             *self.process = Process::default();
-            // The core also returns the receipts that it has not had stored yet. They must be
-            // stored before reading resumes after their events.
+            // The core also returns the receipts that are not stored yet. They must be stored
+            // before the next session starts at a position past their events.
             let (position, unrecorded_receipts) = self.core.resume_point();
             self.world
                 .coverage

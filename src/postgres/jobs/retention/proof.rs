@@ -39,7 +39,7 @@ pub(super) struct ReceiptProof {
     uncompared: Vec<Condition>,
     /// The ID of the oldest transaction that was open when the pass began.
     pub(super) oldest_open_xid: u64,
-    /// An SQL condition for the expired rows that were written since that transaction began.
+    /// An SQL condition for the expired rows that `oldest_open_xid` or a later transaction wrote.
     recent: Option<Condition>,
 }
 
@@ -90,7 +90,8 @@ impl ReceiptProof {
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
         let is_expired =
             format!("{} < {}::timestamptz", table.time_column, literal(&expired_at.to_string()));
-        // These row versions are older than every open transaction, so all later queries see them.
+        // A row is *stable* if it is older than every open transaction, so that all later queries
+        // see it.
         let is_stable = format!("NOT {}", progress.past_horizon_sql());
         proof.recent =
             Some(Condition::from_sql(format!("({is_expired} AND NOT {is_stable}) IS TRUE")));
@@ -126,8 +127,8 @@ impl ReceiptProof {
             if expected.receipts_needed_since.is_none() {
                 continue;
             }
-            // A row is uncompared if it is in another partition, or if it needs a receipt but is
-            // not both expired and stable.
+            // A row is uncompared if it is outside the known partitions, or if it needs a receipt
+            // but is not both expired and stable.
             proof.uncompared.push(Condition::from_sql(format!(
                 "NOT {is_in_known_partition} OR ({is_expired} AND {is_stable}) IS NOT TRUE AND {}",
                 expected.rows_needing_receipt()
@@ -195,6 +196,7 @@ impl ReceiptProof {
     /// Returns the rows to keep. The result is valid only once [`ReceiptProof::step`] has returned
     /// `false`.
     pub(super) fn kept_rows(&self, table: &CleanedTable) -> KeptRows {
+        // `concat` converts an ID of any type to text, and NULL to an empty string.
         let unaccounted = match (self.must_keep_all_rows, &*self.unaccounted) {
             (true, _) => "true".to_owned(),
             (false, []) => "false".to_owned(),

@@ -63,8 +63,8 @@ fn request_tls(
     socket: &mut Socket,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    // Direct negotiation starts the handshake without a request. In the other case TLS is off, so
-    // no handshake follows.
+    // No request is sent in two cases. With direct negotiation, the handshake follows at once. If
+    // this attempt does not use TLS, no handshake follows.
     if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }

@@ -1,14 +1,13 @@
-//! Sets the status column of settled rows. They come from the poller's ledger. A row that cannot be
-//! marked yet, for example because it is locked, is retried, and is not read again meanwhile.
+//! Sets the status column of the settled rows that the poller's ledger passes on. A row that cannot
+//! be marked yet, for example because it is locked, is retried, and is not read again meanwhile.
 //!
 //! A restart delivers every unmarked row again. While a row is unmarked, the later rows of its
 //! ordering key therefore stay unmarked too, so that they are delivered again after it.
 //!
 //! In a table without identifying columns, a row is identified by its *row version*, the physical
-//! tuple that every update replaces. If another client updates the row
-//! before it is marked, it is read again. The later rows of its ordering key must then be
-//! *repeated* (left unmarked and read again) as well, or that old event would be the last one that
-//! consumers see for the key.
+//! tuple that every update replaces. If another client updates the row before it is marked, the row
+//! is read again. The later rows of its ordering key must then be *repeated* (left unmarked and
+//! read again) as well, or that old event would be the last one that consumers see for the key.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -176,8 +175,8 @@ impl MarkQueue {
 
     /// Lets most waiting rows be marked out of order, by setting `is_superseded`.
     ///
-    /// A restart delivers the locked row again, and consumers must not end on that old event. These
-    /// rows therefore keep waiting:
+    /// A restart redelivers any row that could not be marked, and that old event must not be the
+    /// last one that consumers see for its key. These rows therefore keep waiting:
     ///
     /// - the newest row of each key;
     /// - the newest row of each key and destination, if an older row of that key waits for the same
@@ -394,7 +393,8 @@ impl RowsToMark {
         // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so
         // `(tableoid, ctid)` is tested too, and `IS TRUE` keeps the planner from turning
         // that test into a join. `RESTORE_SEARCH_PATH_SQL` undoes the relay's own
-        // `search_path`, because the application's triggers may use unqualified names.
+        // `search_path`, because the application's triggers may use unqualified names. The commit
+        // is asynchronous: if a crash undoes it, the rows are unmarked and are delivered again.
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (

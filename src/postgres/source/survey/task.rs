@@ -106,6 +106,7 @@ impl RunningSurvey {
             SurveyStep::Measure => {
                 Ok(self.survey.on_measured(request.measure_target(session, server_run).await?))
             }
+            // An inventory lists the digests of the table's unprocessed rows, and ends the survey.
             SurveyStep::Inventory => request.take_inventory(session, server_run).await,
         }
     }

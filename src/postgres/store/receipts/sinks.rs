@@ -1,8 +1,8 @@
 //! Finds out from its receipts which sinks a relay has delivered to lately.
 //!
 //! Earlier releases did not record their sinks in the stored state. Before a trial takes over a
-//! relay's position, it needs to know that relay's sinks. Otherwise it could merely print, and then
-//! confirm, events that were meant for a broker.
+//! relay's position, it needs to know that relay's sinks. Otherwise, events that were meant for a
+//! broker might be confirmed after the trial has only printed them.
 
 use std::collections::BTreeSet;
 

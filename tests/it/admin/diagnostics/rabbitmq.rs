@@ -57,7 +57,8 @@ async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
 
     let fix = wait_for_warning(&settings, &["queue `it's.1`", limit, "delivery limit"]).await;
     if version == RabbitVersion::Newest {
-        // The fix is a command that sets a policy, in which a limit of -1 means unlimited.
+        // Only the fix for the default limit is a command. It sets a policy, in which a limit of -1
+        // means unlimited.
         rabbit.node().run_shell_line(&code_spans(&fix)[0]);
         let policies = ["list_queues", "-p", rabbit.name(), "effective_policy_definition"];
         let policies = rabbit.node().ctl(&policies);

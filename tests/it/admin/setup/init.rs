@@ -21,8 +21,9 @@ const SLOT_TIMEOUT: &str = "10s";
 
 /// Describes what `init` creates, as sorted rows that can be compared between databases because
 /// they omit the names that differ. The parts of the query cover the tables' columns, the
-/// publication, the relay's state row (`marker`), the slot and the role's privileges. The `UNION`
-/// forces each part into the same five columns, so their names and positions have no meaning.
+/// publication, the relay's row in `pgoutbox.relay` (`marker`), the slot and the role's privileges.
+/// The `UNION` forces each part into the same five columns, so their names and positions have no
+/// meaning.
 async fn describe_setup(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
@@ -82,7 +83,7 @@ async fn init_creates_everything_that_check_requires(server: Server) {
     let expected = (server.major() >= 17).then(|| "true".to_owned());
     assert_eq!(database.sql().value(failover).await, expected);
 
-    // The relay's state row records the position at which the slot was created.
+    // The relay's row in `pgoutbox.relay` records the position at which the slot was created.
     let count_state_rows = "SELECT count(*) FROM pgoutbox.relay JOIN pg_replication_slots AS s
                   ON s.slot_name = slot AND s.confirmed_flush_lsn = created_lsn";
     assert_eq!(database.sql().value(count_state_rows).await.as_deref(), Some("1"));
@@ -99,7 +100,7 @@ async fn a_second_init_changes_nothing(server: Server) {
     assert!(stdout.lines().all(|line| line.starts_with("exists")), "{stdout}");
     assert_eq!((describe_setup(&database).await, database.sql().rows(state_query).await), first);
 
-    // And the relay's own role finds nothing to do either.
+    // With nothing left to create, `init` also succeeds as the relay's unprivileged role.
     let output = run_command(&settings, "init", &[]).await;
     assert!(output.success, "{output:?}");
 }
@@ -169,12 +170,12 @@ async fn an_existing_slot_is_adopted(server: Server) {
     let stdout = init(&database, &settings, &[]).await;
     assert!(stdout.contains(&format!("adopted  slot {name}")), "{stdout}");
 
-    // The state row of an adopted slot has no creation time.
+    // For an adopted slot, the relay's row in `pgoutbox.relay` has no creation time.
     let created_at_query = "SELECT created_at FROM pgoutbox.relay WHERE slot = current_database()";
     assert_eq!(database.sql().rows(created_at_query).await, [[None]]);
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
-    // Without the state row, `check` warns that the existing slot would be adopted.
+    // Without that row, `check` warns that the existing slot would be adopted.
     database.sql().run("DELETE FROM pgoutbox.relay").await;
     check(&settings).await.expect_finding_and_get_fix("warning", &["adopts it"]);
 }
@@ -198,7 +199,7 @@ async fn init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: Serv
     let (waiting, timeout_error) = output.stderr.split_once("timed out").expect(&output.stderr);
     for message in [waiting, timeout_error] {
         for part in [&format!("xid {xid}"), &format!("pid {pid}"), database.name()] {
-            assert!(message.contains(part), "{part} in {message}");
+            assert!(message.contains(part), "{part} is not in: {message}");
         }
     }
     assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
@@ -234,7 +235,7 @@ async fn init_names_a_prepared_transaction_of_another_database(server: Server) {
     let output = run_command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
     assert!(!output.success);
     for part in ["gid `orphan`", "database `postgres`", "ROLLBACK PREPARED 'orphan'"] {
-        assert!(output.stderr.contains(part), "{part} in {output:?}");
+        assert!(output.stderr.contains(part), "{part} is not in: {output:?}");
     }
     assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 

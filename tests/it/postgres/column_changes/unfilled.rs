@@ -1,5 +1,8 @@
 //! Tests rows in which neither the application nor the migration has filled a replacement column,
 //! which here is a new column for the event's key. The original key column is `order_id`.
+//!
+//! The fixture's `write_events` commits one event for each of two keys, and its `migrate` does that
+//! too after the migration. Its `end_deployment` starts the relay, and checks the printed records.
 
 use super::fixture::{Fixture, Mode, Timing};
 use crate::admin::setup::check;
@@ -18,14 +21,16 @@ async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
     fixture.start_without_parked_events().await;
     fixture.stop_relay().await;
     // While `written_columns` has this entry, the application also writes each key to `job_id`.
+    // `/key` is the JSON pointer to the key in an event's record.
     fixture.written_columns.insert("job_id", "/key");
     fixture.migrate("ALTER TABLE $table ADD job_id text").await;
     fixture.replace_in_settings("order_id", "job_id");
     fixture.end_deployment().await;
 
+    // These two events have only the old key, so they are parked.
     fixture.written_columns.remove("job_id");
     fixture.write_events().await;
-    // These events have their key, but must not overtake the held ones.
+    // The next two have the new key, but must not overtake the parked ones.
     fixture.written_columns.insert("job_id", "/key");
     fixture.write_events().await;
     fixture.wait_until_true("SELECT count(*) = 4 FROM pgoutbox.parked").await;
@@ -35,6 +40,7 @@ async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
     fixture.wait_until_true(&is_proposed).await;
     fixture.paste_table_setting(setting);
     fixture.reload().await;
+    // With the setting, further rows that have only the old key are delivered too.
     fixture.written_columns.remove("job_id");
     fixture.write_events().await;
     fixture.assert_settled().await;
@@ -47,6 +53,7 @@ async fn a_computed_default_passes_for_a_key_with_a_warning(server: Server) {
     fixture.start_without_parked_events().await;
     let backlog_start = fixture.expected.len();
     fixture.begin_deployment().await;
+    // The rows that were written since the relay stopped will get the default as their key.
     for record in &mut fixture.expected[backlog_start..] {
         record["key"] = "computed".into();
         record["aggregate_id"] = "computed".into();
@@ -66,6 +73,7 @@ async fn a_computed_default_passes_for_a_key_with_a_warning(server: Server) {
 /// The migration copies the key to `job_id` in only some rows, and then updates all rows, so that
 /// the others look newly written too. Their events must wait until `job_id` is filled in.
 async fn polling_waits_after_a_partial_copy_and_a_full_update(server: Server) {
+    // The spare column `note` saves the keys, and only the key `live` is copied back from it.
     let migration = "UPDATE $table SET note = order_id;
                      ALTER TABLE $table DROP order_id, ADD job_id text;
                      UPDATE $table SET job_id = note WHERE note = 'live';

@@ -66,7 +66,7 @@ async fn the_forecast_matches_the_measured_wal_growth(server: Server) {
         })
         .collect();
     eprintln!("foretold and measured seconds, and their highest allowed ratio: {comparisons:.1?}");
-    assert!(comparisons.len() >= 10, "{samples:?}");
+    assert!(comparisons.len() >= 10, "too few samples to compare: {samples:?}");
     for (forecast, measured, max_ratio) in comparisons {
         // A forecast may also be up to 20% too short.
         let ratio = forecast / measured;

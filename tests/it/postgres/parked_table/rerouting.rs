@@ -83,9 +83,9 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
         .await;
-    // The event was parked while the ID column was still named `id`. The event ID `a` lacks the
-    // trailing spaces that the column's value has, so it does not match the outbox row.
-    // Retention must instead use the column value that was stored with the event.
+    // The event was parked while the table was still named `outbox`, and its ID column `id`. The
+    // event ID `a` lacks the trailing spaces that the column's value has, so it does not match the
+    // outbox row. Retention must instead use the column value that was stored with the event.
     // `Omitted` stands for a payload of that many bytes that was not stored.
     let row = fixture.row(
         "public",

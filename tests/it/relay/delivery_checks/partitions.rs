@@ -44,6 +44,7 @@ async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server
 
     relay.kill();
     let _relay = Relay::start(&settings);
+    // Let the restarted relay deliver more orders while the topic `payment` is still missing.
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 200);
     topics.create("payment", /* partitions */ 3, /* replicas */ 1, &[]).await;

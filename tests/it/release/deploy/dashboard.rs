@@ -53,7 +53,7 @@ fn queries() -> Vec<Query> {
     let dashboard = dashboard();
     let queries_of_panel = |panel: &Value| -> Vec<Query> {
         let targets = panel["targets"].as_array().cloned().unwrap_or_default();
-        assert!(panel["type"] == "row" || !targets.is_empty(), "{panel} asks for nothing");
+        assert!(panel["type"] == "row" || !targets.is_empty(), "{panel} has no query");
         let query = |target: &Value| Query {
             panel: text(&panel["title"]),
             expression: text(&target["expr"]),
@@ -78,7 +78,7 @@ fn panels_have_unique_ids_and_do_not_overlap() {
             for y in grid("y")..grid("y") + grid("h") {
                 assert!(x < 24, "{} is too far to the right", panel["title"]);
                 let overlapped = title_by_cell.insert((x, y), &panel["title"]);
-                assert_eq!(overlapped, None, "{} lies on it", panel["title"]);
+                assert_eq!(overlapped, None, "{} overlaps another panel", panel["title"]);
             }
         }
     }
@@ -104,7 +104,8 @@ fn every_panel_uses_every_variable() {
         }
     }
     // An unsharded relay has no `shard` label, and one outside Kubernetes has no `namespace`, so
-    // the choice "All" must also match an absent label.
+    // the choice "All" must also match an absent label. The first variable, `datasource`, filters
+    // no label.
     for variable in &variables[1..] {
         assert_eq!(variable["allValue"], ".*", "{}", variable["name"]);
     }

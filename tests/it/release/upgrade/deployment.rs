@@ -79,8 +79,8 @@ impl Deployment {
         self
     }
 
-    /// Configures the key column under an old name, which [`Self::install_release`] changes while
-    /// the release runs. This does nothing for a release that has no column history.
+    /// Configures the key column under an old name. [`Self::install_release`] then renames the
+    /// column while the release runs. This does nothing for a release that has no column history.
     pub(super) fn with_renamed_key(mut self) -> Self {
         if self.release.has_column_history() {
             self.current_settings = renamed_key::configure_old_name(self.current_settings);
@@ -135,6 +135,7 @@ impl Deployment {
         } else {
             delivered += SEEDED_PAYMENTS;
         }
+        // Wait until the events that are not parked have reached Kafka.
         Reader::new(&self.topics).read_count(delivered);
         if self.has_renamed_key {
             self.wait_until_true(&renamed_key::is_rename_stored_query()).await;
@@ -161,7 +162,8 @@ impl Deployment {
         let unfinished = format!(
             "SELECT bool_or((resend->>'sent')::int < {SEEDED_SHIPMENTS}) FROM pgoutbox.relay"
         );
-        assert_eq!(self.database.sql().value(&unfinished).await.unwrap(), "t", "the resend ended");
+        let is_unfinished = self.database.sql().value(&unfinished).await.unwrap();
+        assert_eq!(is_unfinished, "t", "the resend ended before the stop could interrupt it");
     }
 
     /// Starts the current binary, after checking that its role cannot migrate the schema.

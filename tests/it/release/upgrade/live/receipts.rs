@@ -38,12 +38,14 @@ async fn receipts_stay_valid_and_required(mut scenario: Scenario) {
     let retention = json!({"keep": "1h", "column": "inserted_at"});
     scenario.set_tables(json!(["app.outbox", {"table": "app.outbox2", "retention": retention}]));
     scenario.init(&scenario.released_settings(), &[]);
+    // Start and stop the release once, and take the horizons that it leaves as the reference.
     scenario.stop(Relay::streaming(&scenario.released_settings()).await, "TERM").await;
     let original = receipt_horizons(&scenario).await;
     // There is one horizon for each of the two tables, and one for the relay.
     assert_eq!(original.len(), 3, "{original:?}");
 
-    // Run `n` delivers event `n` from the first table and event `100 + n` from the second.
+    // The release and the current binary take turns. In run `n`, the relay delivers event `n` from
+    // the first table and event `100 + n` from the second.
     for (n, settings) in (1..).zip([
         scenario.released_settings(),
         scenario.current_settings(),

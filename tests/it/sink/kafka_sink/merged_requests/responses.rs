@@ -4,6 +4,9 @@
 //! `fill_connection` makes the proxy hold back responses until the client may send no further
 //! request. The events that a test pushes next therefore share one request after
 //! `release_responses`.
+//!
+//! `Partition::create` takes a partition count and topic settings, and returns the partitions of a
+//! new topic. `Partition::event` takes a number for the event's value, and that value's size.
 
 use pgoutbox::internals::routing::RoutedEvent;
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -95,7 +98,8 @@ async fn a_partition_that_is_retried_holds_up_no_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_response_loses_and_reorders_nothing() {
-    // Version 8 adds the errors of single records, and version 9 changes how lengths are encoded.
+    // These versions of Produce differ in their responses: version 8 adds the errors of single
+    // records, and from version 9 on, lengths are encoded differently.
     tokio::join!(deliver_through_damage(7), deliver_through_damage(8), deliver_through_damage(10));
 }
 
