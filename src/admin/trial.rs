@@ -215,7 +215,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Plans a trial for a name whose stored state belongs to `owner`.
+    /// Plans a trial for a name that has stored state. `owner` describes the relay that wrote it.
     async fn plan_existing_relay(
         &self,
         name: &str,
@@ -291,8 +291,8 @@ impl Planner<'_> {
     }
 
     /// Changes a polling `plan` that would start to set a status column: it gets a warning if the
-    /// user has asked for a lasting relay, and becomes a preview otherwise.
-    /// `stored` is the relay's stored state, or `None` for a new relay.
+    /// trial delivers or has `--slot`, which counts as asking for a lasting relay. Otherwise it
+    /// becomes a preview. `stored` is the relay's stored state, or `None` for a new relay.
     async fn protect_status_columns(
         &self,
         mut plan: TrialPlan,

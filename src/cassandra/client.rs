@@ -152,7 +152,7 @@ impl Client {
         Pager { client: self, table, query, consistency, state: Some(PagingState::start()) }
     }
 
-    /// Runs DDL, and waits until the nodes agree on the schema.
+    /// Runs DDL. The driver returns only once the nodes agree on the schema.
     pub async fn run_ddl(&self, table: &TableName, statement: &str) -> Result<(), Failure> {
         let result =
             Box::pin(self.session.current().get_session().query_unpaged(statement, ())).await;

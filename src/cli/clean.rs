@@ -119,7 +119,8 @@ impl CleanArgs {
         self.print_reports(reports, &mut screen)
     }
 
-    /// Cleans PostgreSQL's tables, or previews that for a dry run. Returns one report per table.
+    /// Cleans PostgreSQL's tables. A dry run only finds what would be deleted. Returns one report
+    /// per table.
     async fn clean_tables(
         &self,
         config: &Config<PostgresConfig>,

@@ -320,8 +320,8 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
-    /// Declines without asking, because `run` may be unattended. `--existing send` requests a
-    /// backfill.
+    /// Declines the backfill of the existing rows. It does not ask, because `run` may be
+    /// unattended. `--existing send` requests that backfill.
     fn confirm_backfill(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }

@@ -41,7 +41,7 @@ pub enum TokenSource {
     MskIam(AwsIam),
 }
 
-/// The OAuth client as which the relay requests tokens.
+/// The relay's identity as an OAuth client, and the endpoint from which it requests tokens.
 #[derive(Clone, Debug)]
 pub struct OidcClient {
     /// The token endpoint.

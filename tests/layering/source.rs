@@ -70,8 +70,8 @@ impl Source {
             .then(|| self.token_text(index + 1))
     }
 
-    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Groups,
-    /// `self` and `super` are resolved.
+    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Lists in
+    /// braces, `self` and `super` are resolved.
     pub fn paths(&self) -> Vec<(usize, String)> {
         let mut paths = Vec::new();
         let mut index = 0;

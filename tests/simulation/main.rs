@@ -33,11 +33,11 @@
 //! | `Takeover` | The relay freezes and is superseded. It resumes when its successor exits |
 //! | `ExpectInFlight`, `ExpectStored` | Assert the number of a sink's unacknowledged messages, or of the stored events |
 //!
-//! An event's `Kind` decides how it is treated. The broker rejects `Poison` and the sink's client
-//! `Unsendable`, both until `AcceptPoison(true)`. The router rejects `Oversized`. `Unmatched` has
-//! no route, `Filtered` is dropped by its route, and `Evolved` needs a newer schema version.
-//! `Setting::Refused` is the routes' policy for rejected events. A message without a topic went to
-//! the dead-letter topic.
+//! An event's `Kind` decides how it is treated. The broker rejects `Poison`, and the sink's client
+//! rejects `Unsendable`, both until `AcceptPoison(true)`. The router rejects `Oversized`.
+//! `Unmatched` has no route, `Filtered` is dropped by its route, and `Evolved` needs a newer schema
+//! version. `Setting::Refused` is the routes' policy for rejected events. A message without a topic
+//! went to the dead-letter topic.
 //!
 //! | Modules | Responsibility |
 //! |---|---|

@@ -15,7 +15,7 @@ pub(super) struct RegexRouter<'a> {
 
 impl<'a> RegexRouter<'a> {
     /// Reads the transform `name`. Returns `None` if it is not a complete RegexRouter, if it has a
-    /// predicate, or if its regular expression is too long or contains a variable.
+    /// predicate, or if its regular expression is too long or contains a `${…}` reference.
     pub(super) fn of(connector: &'a DebeziumConnector, name: &'a str) -> Option<Self> {
         let get = |option: &str| {
             connector.get(&format!("transforms.{name}.{option}")).map(|it| it.value.as_str())

@@ -24,7 +24,7 @@ impl ParkedKeyOutcome {
     pub(super) fn predict(queue: &ParkedQueueSummary, sinks: &[(String, SinkConfig)]) -> Self {
         // Events without a sink could not be routed.
         let Some(sink_name) = &queue.sink else { return Self::Omitted };
-        // An event that was never rejected has only waited behind an earlier one.
+        // An event that was never rejected was parked only because an earlier one was waiting.
         let Some(rejection) = &queue.refusal else { return Self::Awaited };
         // The broker has rejected the event, as opposed to being unreachable or overloaded, so
         // waiting would not help.

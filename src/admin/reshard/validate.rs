@@ -52,6 +52,7 @@ impl ReshardPlan<'_> {
         // relay's publication would be lost.
         if is_wal_mode && self.current_count == 1 {
             let unsharded = self.config.for_shard(Shard::UNSHARDED);
+            // The empty list adds no table OIDs to the configured tables.
             let catalog = Catalog::read(session, &unsharded.source, /* known */ Vec::new()).await?;
             let coverage = preflight::coverage(session, &unsharded, &catalog).await?;
             if let Some((table, restriction)) = coverage.restricted.first() {
@@ -80,6 +81,8 @@ impl ReshardPlan<'_> {
                 return Err(failure.clone());
             }
             if let Some(key) = table.valid_shard_key() {
+                // This fails if a migration is replacing the column, and a row can still have its
+                // key in the old one.
                 table.resolver.check_shard_column(&key.column)?;
             }
             // Without a shard key, the new relay is unsharded. A filter in its publication would

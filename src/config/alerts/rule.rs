@@ -29,7 +29,7 @@ const MAX_RULES: usize = 200;
 /// `clear_after`.
 const DEFAULT_CLEAR_AFTER: Duration = Duration::from_secs(10);
 
-// Thresholds are in bytes or seconds.
+// These are units for the thresholds that are in bytes or seconds.
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1024.0 * MIB;
 const MINUTE: f64 = 60.0;
@@ -143,6 +143,7 @@ pub(super) fn parse_rules(
             let metric = find_metric(metric_name, field)?;
             parse_rule(metric, field, &defaults)
         })?;
+        // In an inspection, an invalid rule gives `None`, and its error has been recorded.
         let Some((configured, enabled)) = parsed else { continue };
 
         let name = configured.name.clone();

@@ -94,7 +94,7 @@ pub(super) fn expired_failure() -> Failure {
 }
 
 /// Exchanges `base_credentials` for those of `role`. `connector` must be the HTTP client of `sdk`,
-/// because a failure is classified by whether its last request failed transiently.
+/// because a failure is classified by whether that client's last request failed transiently.
 async fn assume_role(
     role: &AwsRole,
     base_credentials: Credentials,

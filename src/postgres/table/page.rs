@@ -27,8 +27,8 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The size up to which the values of an oversized event are kept. Only the length of a larger
-/// value is read.
+/// An oversized event keeps each value of at most this size. Only the length of a larger value is
+/// read.
 pub const MAX_KEPT_VALUE_BYTES: usize = 8 * 1024;
 
 /// The code of the failure when a table no longer matches its description.
@@ -66,8 +66,8 @@ pub struct PageQuery {
     /// Whether the rows will be sent. The read then fails if a migration has dropped a value that
     /// one of them needs.
     pub is_for_delivery: bool,
-    /// A transaction ID that is older than the commits of all the rows. A migration from before it
-    /// cannot have dropped their values. The default, 0, is for rows of any age.
+    /// A transaction ID that is older than the commits of all the rows. A migration from before
+    /// that transaction cannot have dropped their values. The default, 0, is for rows of any age.
     pub caught_up_xid: u64,
 }
 
@@ -193,6 +193,7 @@ impl PageQuery {
             return Err(unexpected_result());
         }
         if is_for_delivery {
+            // No row of a table with a column hold may be sent.
             if let Some(hold) = &table.shape.bindings.hold {
                 return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
             }

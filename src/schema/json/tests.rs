@@ -44,8 +44,8 @@ fn a_reference_resolves_only_to_a_listed_document() {
         assert!(error.contains("never fetches"), "{error}");
     }
 
-    // A listed document is found by its name or by its `$id`. It accepts only null, so it rejects
-    // the number.
+    // A listed document is found by its name or by its `$id`. Both documents accept only null, so
+    // the rejection of the payload `1` shows that the reference has resolved.
     let root = ("a", r#"{"$id": "https://example.com/s/a", "$ref": "b"}"#);
     for other in [
         ("b", r#"{"type": "null"}"#),
@@ -126,6 +126,7 @@ const SNAKE_CASE: &str = "^(?!_)([a-z]+_?)+(?<!_)$";
 
 #[test]
 fn a_member_name_that_reaches_the_backtrack_limit_is_inconclusive_under_every_keyword() {
+    // `SNAKE_CASE` fails only at the final `!`, and then tries every way to split the name.
     let name = "customer_shipping_address_line!";
     for rule in [
         json!({"propertyNames": {"pattern": SNAKE_CASE}}),
@@ -175,6 +176,7 @@ fn formats_apply_in_every_draft_unless_they_are_off() {
         "`$` fails `format` of `Event Schemas/é.json#`"
     );
     verdict(/* checks_formats */ false).unwrap();
+    // A valid URI template passes the check of its format.
     validate_against(json!({"format": "uri-template"}), json!("/orders{/id}{?page,size}")).unwrap();
 }
 
@@ -186,6 +188,7 @@ fn an_unused_definition_may_refer_to_an_unlisted_document() {
 
 #[test]
 fn multiple_of_uses_decimal_arithmetic() {
+    // `double` is not a format of JSON Schema, and does not make the arithmetic binary.
     let multiple_of = |divisor: &str| {
         compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
     };
@@ -201,7 +204,7 @@ fn multiple_of_uses_decimal_arithmetic() {
     let error = cents.validate(b"19.991").unwrap_err().to_string();
     assert_eq!(error, "`$` fails `multipleOf` of `a#`");
     let even = multiple_of("2").unwrap();
-    // The first value is 2^53 + 1, which a double would round to an even number. The keyword
+    // The first value is 2^53 + 1, which a double would round to an even number. `multipleOf`
     // ignores strings.
     let verdicts =
         ["9007199254740993", "1e300", r#""a""#].map(|it| even.validate(it.as_bytes()).is_ok());

@@ -11,8 +11,8 @@ use crate::config::{AmazonConfig, AmazonService};
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::{Mailbox, Report, TestStartDetails};
 
-/// Inspects the destinations with these `names`, which are those without a template placeholder. If
-/// one fails, a report in `mailbox` names it.
+/// Inspects the destinations in `names`, which has the routes' queue or topic names that contain no
+/// template placeholder. If one fails, a report in `mailbox` names it.
 pub(super) async fn inspect(
     client: &AmazonClient,
     names: &[String],
@@ -46,8 +46,8 @@ pub(super) async fn inspect(
 async fn verify_destination(client: &AmazonClient, name: &str) -> Result<Option<Failure>, Failure> {
     // Delivery needs a queue's URL, so here a missing permission is an error.
     client.resolve(name).await?;
-    // SQS also reports denied access as a missing queue. This queue has just been found, so that
-    // must be the cause here.
+    // SQS also reports denied access as a missing queue. This queue has just been found, so such an
+    // error must mean denied access here.
     let is_queue = client.config.service == AmazonService::Sqs;
     match client.attributes(name).await {
         Ok(attributes) => Ok(subscription_warning(name, &attributes)),

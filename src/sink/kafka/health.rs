@@ -123,6 +123,7 @@ struct BrokerActivity {
     hanging_since: Option<Instant>,
 }
 
+/// What the sink has observed of the brokers, and whether its producers must be replaced.
 #[derive(Debug, Default)]
 pub(super) struct ProducerHealth {
     /// The client's `socket.timeout.ms`.
@@ -137,7 +138,7 @@ pub(super) struct ProducerHealth {
     /// How many failures that no event or topic explains have occurred without an acknowledgement
     /// in between.
     unexplained_failures: u32,
-    /// The total of acknowledged events at the last unexplained failure.
+    /// The sink's total of acknowledged events at the last unexplained failure.
     acked_at_failure: u64,
 }
 

@@ -9,8 +9,8 @@
 //! - A quorum queue without a majority confirms nothing, and can delay other queues: RabbitMQ stops
 //!   reading from a channel for a minute after its first message to such a queue. When confirms
 //!   time out, the destinations of all unconfirmed messages therefore count as *unresponsive*.
-//!   While any destination does, others may have lost their majority too, so each must confirm a
-//!   message on a separate channel before it may use the shared one.
+//!   While any destination is unresponsive, others may have lost their majority too, so each must
+//!   confirm a message on a separate channel before it may use the shared one.
 //!
 //! A publish probe shows whether a message or destination is really at fault. It also
 //! [creates](super::create) a missing destination, if that is configured. Each exchange and
@@ -259,8 +259,8 @@ impl Destinations {
         outcome
     }
 
-    /// Opens a destination's gate, and remembers that it answers for as long as any
-    /// other is unresponsive.
+    /// Opens a destination's gate. While any other destination is unresponsive, this one is also
+    /// kept in `responsive_destinations`.
     fn mark_responsive(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.unresponsive.open(&name);
@@ -405,8 +405,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_is_a_probe_until_its_exchange_is_known_to_exist() {
-        // Only `create: {}` matters, which turns on the creation of exchanges. The text has no file
-        // and needs no variables.
+        // Only `create: {}` matters, which turns on the creation of exchanges. The text comes from
+        // no file, and refers to no environment variables.
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
         let file = None;
         let mut config = Config::parse(text, file, /* env */ &|_| None).unwrap();

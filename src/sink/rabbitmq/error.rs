@@ -26,7 +26,7 @@ const WRONG_PORT_FIX: &str =
     "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
 /// A password of this length may not fit into the default `initial_frame_max` of 4,096 bytes,
-/// because the frame also has the user's name and the client's properties.
+/// because the login frame also has the user's name and the client's properties.
 const LONG_PASSWORD_BYTES: usize = 3500;
 
 const CONNECTION_LIMIT_FIX: &str =
@@ -132,6 +132,7 @@ impl AmqpErrorContext {
     /// Returns the commands that make a queue receive the messages with this exchange and routing
     /// key.
     fn bind_queue_commands(&self, exchange: &str, routing_key: &str) -> String {
+        // The default exchange needs no binding, only the queue that the routing key names.
         if exchange.is_empty() {
             return self.declare_command("queue", &[("name", routing_key)]);
         }
@@ -238,6 +239,7 @@ impl AmqpErrorContext {
         let what_happened = format!(
             "cut off the login, probably because its password or token of {password_bytes} bytes is too large"
         );
+        // The 1,024 bytes leave room for the rest of the login frame.
         let frame_bytes = (password_bytes + 1024).next_power_of_two();
         Some(self.classify_disconnect(error, &what_happened).fix(format!(
             "if RabbitMQ's log has `frame_too_large`, set `initial_frame_max = {frame_bytes}` in \

@@ -43,7 +43,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Makes the events that have no due time yet due in 500 ms, for a settle point.
+    /// Prepares a settle point: each event that has no due time yet becomes due in 500 ms.
     pub fn make_scheduled_events_due(&mut self) -> Result {
         for number in std::mem::take(&mut self.scheduled) {
             // Repeat the update if it runs into a lock timeout.

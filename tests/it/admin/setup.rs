@@ -113,7 +113,7 @@ impl CheckReport {
         };
         match self.0.iter().filter(matches).collect::<Vec<_>>()[..] {
             [finding] => finding["fix"].as_str().unwrap_or_default().to_owned(),
-            _ => panic!("not one {severity} with {words:?} in {self:#?}"),
+            _ => panic!("expected exactly one {severity} with {words:?} in {self:#?}"),
         }
     }
 }

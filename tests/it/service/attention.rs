@@ -129,8 +129,8 @@ async fn each_of_two_causes_is_stated_once_and_a_key_cannot_reverse_text() {
     database.insert("no topic", "c", 2).await;
     let status = relay.wait_status("two parked events", |it| it["parked"]["events"] == 2).await;
 
-    // The web UI shows no backticks and capitalizes its headline, so only the longest text between
-    // backticks is compared, without its first letter.
+    // The web UI shows no backticks and capitalizes its headline, so each reason is split at its
+    // backticks, and only the longest part is compared, without its first letter.
     let mut errors: Vec<&str> = Vec::new();
     for obstacle in status["parked"]["obstacles"].as_array().unwrap() {
         let reason = obstacle["reason"].as_str().unwrap();
@@ -138,6 +138,7 @@ async fn each_of_two_causes_is_stated_once_and_a_key_cannot_reverse_text() {
         errors.push(&longest_part[1..]);
     }
     let mut browser = open_web_ui(&settings).await;
+    // The list of parked events refers to the problem instead of repeating its error.
     browser.wait_for("#parked", &["the problem at the top", r"a\u{202e}b"]).await;
     assert_each_view_has_once(&mut browser, &settings, "causes", &errors).await;
 }
@@ -163,6 +164,7 @@ async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
     migration.run("BEGIN; LOCK TABLE outbox").await;
 
     let status = wait_until("polling to be suspended", async || {
+        // The poller reads the locked table only after some other transaction has ended.
         outbox.database.sql().run("SELECT txid_current()").await;
         relay.status().await.filter(|it| it["monitor"]["gaps"][0].is_object())
     })
@@ -170,7 +172,8 @@ async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
     assert_eq!(status["monitor"]["gaps"][0]["fix"], Value::Null, "{status}");
     assert!(!status["problems"].to_string().contains("critical"), "{status}");
 
-    // `gaps` is a released field, so it must list this gap although a problem describes it too.
+    // Other programs may rely on the field `gaps` of `/page.json`, so it must list this gap
+    // although a problem describes it too.
     let (_code, page) = relay.get("/page.json").await.unwrap();
     let page: Value = serde_json::from_str(&page).unwrap();
     assert_eq!(page["gaps"][0]["tone"], "warning", "{page}");
@@ -179,7 +182,7 @@ async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
     relay.wait_status("polling to continue", |it| it["problems"] == json!([])).await;
 }
 
-/// Suspends a process until it is dropped.
+/// Keeps the process with this ID suspended until the value is dropped.
 struct FrozenProcess(String);
 
 impl FrozenProcess {
@@ -232,7 +235,7 @@ async fn open_web_ui(settings: &Settings) -> Browser {
     browser
 }
 
-/// Four samples of the monitor span more time than it needs to report a stall.
+/// Four samples span more time than the monitor needs to report a stall.
 async fn assert_no_problem_in_four_samples(relay: &mut Relay) {
     let mut sampled_at = Value::Null;
     for _ in 0..4 {
@@ -261,7 +264,7 @@ async fn assert_each_view_has_once(
     }
     for view in [page, status] {
         for text in texts {
-            assert_eq!(view.matches(text).count(), 1, "{text} in:\n{view}");
+            assert_eq!(view.matches(text).count(), 1, "`{text}` is not exactly once in:\n{view}");
         }
     }
 }

@@ -186,7 +186,7 @@ struct Rejection {
 }
 
 impl KafkaFaults {
-    /// Removes the batches that get an error from `request`. Returns `None` if there are none.
+    /// Removes from `request` the batches that are to fail. Returns `None` if there are none.
     fn reject_batches(&mut self, request: &mut ProduceRequest) -> Option<Rejection> {
         let code = self.next_produce_error.or(self.produce_error)?;
         let is_failing =
@@ -290,7 +290,7 @@ impl ProxyState {
         Ok(())
     }
 
-    /// Applies the faults to a request, which may modify it or answer it in place of the broker.
+    /// Applies the faults to a request. The proxy may modify it, or answer in place of the broker.
     fn on_request(&self, request: &mut Vec<u8>) -> PendingRequest {
         let api_key = wire::api_key(request);
         let own_response = match api_key {
@@ -358,7 +358,7 @@ impl ProxyState {
     }
 
     /// Applies the faults that do not concern Produce to a response, and advertises the proxy's
-    /// port instead of the broker's, so that clients stay on it.
+    /// port instead of the broker's, so that clients keep connecting to the proxy.
     fn rewrite_response(&self, api_key: i16, response: &mut Vec<u8>) {
         let faults = self.faults.lock();
         match api_key {

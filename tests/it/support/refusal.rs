@@ -21,7 +21,9 @@ impl Refusal {
         let log = relay.whole_log();
 
         let errors = log.lines().filter_map(|line| line.strip_prefix("error: "));
-        let [error] = errors.collect::<Vec<_>>()[..] else { panic!("one error line in:\n{log}") };
+        let [error] = errors.collect::<Vec<_>>()[..] else {
+            panic!("the log does not have exactly one error line:\n{log}")
+        };
 
         // The fix continues for as long as the lines are indented.
         let fix = log.lines().skip_while(|line| !line.starts_with("  fix: "));
@@ -37,7 +39,7 @@ impl Refusal {
     pub(crate) fn assert_error(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "{self:#?}");
         for word in words {
-            assert!(self.error.contains(word), "`{word}` in {self:#?}");
+            assert!(self.error.contains(word), "the error lacks `{word}`: {self:#?}");
         }
         self
     }

@@ -136,7 +136,8 @@ impl Relay {
     }
 
     /// Runs `pgoutbox COMMAND WORDS -c FILE` to completion, for commands with subcommands, such as
-    /// `parked list`.
+    /// `parked list`. Unlike [`Self::command`], it applies neither the sabotage nor the short
+    /// waits of `settings`.
     pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         let mut process = file.binary.command(&[&[command], words].concat());
@@ -169,7 +170,7 @@ impl Relay {
 
     /// Returns the complete output of the process, which must have exited.
     pub(crate) fn whole_log(&mut self) -> String {
-        assert!(self.process.exit_status().is_some(), "the relay runs still");
+        assert!(self.process.exit_status().is_some(), "the relay is still running");
         for collector in self.collectors.drain(..) {
             collector.join().unwrap();
         }

@@ -19,14 +19,15 @@ impl Client {
     /// Returns the number of the latest request if `message` can still join it, and otherwise a new
     /// number.
     pub(super) fn request_number_for(&self, message: &Message) -> usize {
+        // `requests` rises with every accepted message, so no request has this number yet.
         let new_number = self.requests;
         let Some(latest) = self.in_flight.last() else { return new_number };
         let entries = self.in_flight.iter().filter(|it| it.request_number == latest.request_number);
         let has_room = entries.count() < self.batch_size();
         let is_unsent = latest.age.is_zero() && !latest.is_written;
-        // Neither message may have an earlier one of its lane in flight, as it can after a new
-        // session has begun. The messages of a request are stored together, so it could overtake
-        // that one.
+        // Neither message may have an earlier one of its lane in flight, as can happen after a new
+        // session has begun. The messages of a request are stored together, so one of them could
+        // overtake that earlier message. `latest` is in flight itself, so its count is at least 1.
         let are_lanes_exclusive =
             self.count_in_lane_of(message) == 0 && self.count_in_lane_of(&latest.message) == 1;
         if has_room && is_unsent && are_lanes_exclusive && latest.message.topic == message.topic {
@@ -36,7 +37,8 @@ impl Client {
         }
     }
 
-    /// Stores the acceptable messages that share a request with the one at `index`.
+    /// Makes the broker store the messages that share a request with the one at `index`, except
+    /// poison messages and those that a degraded destination affects.
     pub(super) fn store_rest_of_request(&mut self, index: usize) {
         let request_number = self.in_flight[index].request_number;
         while let Some(other) = self.in_flight.iter().position(|entry| {

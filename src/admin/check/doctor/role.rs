@@ -12,9 +12,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_duration, show_seconds};
 use crate::report::finding::Finding;
 
-/// Returns whether the role can see other sessions, its own and the database's connection limits,
-/// the seconds until its password expires, and `wal_sender_timeout` and `tcp_user_timeout` in
-/// milliseconds.
+/// Returns six columns: whether the role can see other sessions, its connection limit, that of the
+/// database, the seconds until its password expires, and `wal_sender_timeout` and
+/// `tcp_user_timeout` in milliseconds.
 const ROLE_ATTRIBUTES_QUERY: &str = "\
 SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
        role.rolconnlimit,

@@ -115,6 +115,7 @@ fn check_replication(
          `min.insync.replicas=2`",
     );
     let (message, recommended_min) = match (replicas, min_in_sync) {
+        // `replicas` is 0 if the topic's metadata lists no partition or no replica.
         _ if broker_count < 2 || replicas == 0 => return None,
         (1, _) => {
             let message = "has replication factor 1: a disk failure loses acknowledged events, \
@@ -144,6 +145,7 @@ fn check_replication(
 /// broker returns.
 fn check_in_sync_replicas(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
     let replicas = topic.replication_factor;
+    // This is the partition with the fewest in-sync replicas.
     let (partition, in_sync) = topic.in_sync;
     (in_sync < min_in_sync.min(replicas)).then(|| TopicFault {
         severity: Level::Error,
@@ -167,7 +169,7 @@ fn check_unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
 }
 
 /// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`, in bytes. Every
-/// untuned setup has this mismatch, so it is reported only as a note.
+/// untuned setup has this mismatch, so it is reported only as a note (`Level::Ok`).
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
 /// Checks that the lower of the topic's `max.message.bytes` and `segment.bytes` admits an event of

@@ -1,8 +1,8 @@
 //! Turns the description of a Kafka cluster's topics into the findings of `pgoutbox check`.
 //!
 //! Each fault gets one finding, however many topics have it. The subject of every finding is the
-//! sink, and the fixes are shell commands that the cluster's `error_context` builds with its
-//! address and user.
+//! sink, and the fixes are shell commands that the cluster's `error_context` builds with the
+//! brokers' address and the sink's user.
 
 use super::faults::{self, Fix, TopicFault};
 use crate::config::CreateTopics;
@@ -100,7 +100,7 @@ fn describe_creation(creation: &CreateTopics) -> String {
 }
 
 /// Reports which topics' settings could be read, and which could not. These are only notes, because
-/// `run` works without them.
+/// `run` works without reading the settings.
 fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     // A topic has no settings only if they could not be read.
     let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =

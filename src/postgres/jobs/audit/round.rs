@@ -62,6 +62,7 @@ impl AuditRounds {
         Self { audit, running: BTreeMap::new(), server_run: None, failing: BTreeSet::new() }
     }
 
+    /// Runs one round.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
         let server_run = ServerRun::read(self.audit.session.get().await?).await?;
         let previous_run = self.server_run.replace(server_run.clone());
@@ -214,6 +215,8 @@ impl AuditRounds {
             && let Some(server_run) = &self.server_run
         {
             let audit_store = self.audit.findings().await?;
+            // The rows are listed only if the server has not restarted or failed over since the
+            // scan began.
             server_run.verify(audit_store.session).await?;
             comparison.store_unaccounted(audit_store.session).await?;
             warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "processed rows have no receipt");
@@ -257,6 +260,7 @@ impl AuditRounds {
         // table. `None` sorts first, so the result is `None` if any of those times is
         // unknown.
         let until = cursors.values().map(|it| it.until).fold(scope.processed_until(), Option::min);
+        // The stored time does not advance while any row is listed as unaccounted.
         let accounted_until =
             if audit_store.list_unaccounted().await?.is_empty() { until } else { None };
         let cursors = serde_json::to_string(cursors).ok();

@@ -48,8 +48,8 @@ impl CopyFilter {
         }
     }
 
-    /// Takes the event at the end of a key's parked queue, with its value of the order column. If
-    /// that event is older than one of the key's copies, the key is marked as rewound. Call
+    /// Marks a key as rewound if `stored`, the event at the end of its parked queue, is older than
+    /// one of the key's copies. `order` is that event's value of the order column. Call
     /// [`Self::add_copy`] for all copies first.
     pub fn add_queue_end(&mut self, stored: &ParkedEvent, order: Option<i64>) {
         if let Some(key) = queue_key(stored)
@@ -78,8 +78,8 @@ impl CopyFilter {
         self.always_omitted.distinct_count() == 0 && self.parked.distinct_count() == 0
     }
 
-    /// Takes the next row of the read, and returns whether to send it. `ordering` finds the row's
-    /// ordering key.
+    /// Records that the read has reached `row`, and returns whether to send it. `ordering` finds
+    /// the row's ordering key.
     pub fn should_send(&mut self, row: &OutboxEvent, ordering: &KeyExtractor) -> bool {
         if self.always_omitted.remove_event(row) {
             return false;

@@ -51,9 +51,9 @@ impl State {
 }
 
 impl TableEntry {
-    /// Sets `caught_up_xid` if an earlier release wrote the entry. `last_round_xmax` is from the
-    /// snapshot of that release's last complete round of polling, which has read every table
-    /// that is not pinned.
+    /// Sets `caught_up_xid` if the entry lacks it because an earlier release wrote the entry.
+    /// `last_round_xmax` is from the snapshot of that release's last complete round of polling,
+    /// which has read every table that is not pinned.
     pub(super) fn initialize_caught_up_xid(&mut self, last_round_xmax: u64) {
         let caught_up_xid = if self.pin.is_some() { 0 } else { last_round_xmax };
         self.caught_up_xid.get_or_insert(caught_up_xid);

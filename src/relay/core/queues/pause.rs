@@ -9,7 +9,7 @@ use crate::relay::pause::PAUSED_CODE;
 use crate::routing::SinkIndex;
 
 impl Cause {
-    /// Whether the event waits because its sink is or was paused, and not because of a failure.
+    /// Whether this cause is a current or past pause of the sink, and not a failure.
     pub fn is_pause(&self) -> bool {
         self.failure.error_code() == Some(PAUSED_CODE)
     }

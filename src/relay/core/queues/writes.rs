@@ -209,8 +209,8 @@ impl Queues {
                     self.catch_up.on_limit_reached();
                     break;
                 }
-                // An event that does not fit still uses up the allowance, so that smaller, later
-                // events cannot starve it.
+                // An event that exceeds the allowance is not written, but still uses it up, so that
+                // smaller, later events cannot starve that event.
                 if uses_allowance {
                     allowance = allowance.saturating_sub(parking_cost(&event.event));
                     if allowance == 0 {
@@ -280,8 +280,9 @@ impl Queues {
     }
 
     /// Returns how to write this queue if `flush` selects it, so that the position can advance or
-    /// an operator can see its events. `is_withheld` keeps the events in memory, because the
-    /// allowance is used up or they wait for a schema refresh.
+    /// an operator can see its events. `is_overdue` says that its first event has waited for
+    /// [`PARKING_DELAY`], or that its sink is paused. `is_withheld` keeps the events in memory,
+    /// because the allowance is used up or they wait for a schema refresh.
     fn optional_write(
         &self,
         held: &HeldEvents,
@@ -380,7 +381,7 @@ impl Queues {
 
     /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
-        // An event that does not fit uses up the allowance, so one such event can keep all queues
+        // An event that exceeds the allowance uses it up, so one such event can keep all queues
         // of unavailable destinations in memory.
         let exceeds_allowance = allowance < u64::MAX
             && self.held_events().any(|held| parking_cost(&held.event) >= allowance);
@@ -394,8 +395,8 @@ impl Queues {
     }
 
     /// Returns the queues whose held events may be written now, regardless of the store's limits.
-    /// This leaves out a queue that waits for [`MISSING_ROW_DELAY`], and a key that does not accept
-    /// writes.
+    /// This leaves out a queue that waits for [`MISSING_ROW_DELAY`], and a key whose final page
+    /// may be in a retry (see `BlockedKey::accepts_writes`).
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
             let is_delayed = held.next_write_at.is_some_and(|at| now < at);

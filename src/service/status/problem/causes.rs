@@ -128,7 +128,8 @@ fn state_problem(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             let fix = fix.unwrap_or_else(|| format!(
                 "restore the connection, which `{CHECK}` tests; the relay then resumes automatically"
             ));
-            // The monitor fails for the same reason, although its message can differ.
+            // The monitor fails for the same reason, although its message can differ. The origin
+            // `Database` makes that failure count as stated too.
             let database =
                 ReportedFailure::new(&text, /* fix */ None).with_origin(ReportedOrigin::Database);
             failures.add_all(&StatedFailures::of([database]));
@@ -314,8 +315,8 @@ pub(super) fn limit_effect_to_this_instance(problem: &mut Problem, status: &Stat
     }
 }
 
-/// Reports an active instance that is worse than another. A worse standby shows that as the reason
-/// for its state instead.
+/// Reports an active instance that is worse than another. A standby that is worse gets no such
+/// problem, because the reason for its state says so.
 pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
     if !status.is_active() {
         return None;
@@ -428,7 +429,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     if parked.obstacles.len() < relay.parked.obstacles.len() {
         parked = ParkedStatus {
             events: parked.obstacles.iter().map(|it| it.parked).sum(),
-            // The total of held events includes those of the omitted obstacles.
+            // The total of held events is left out, because it includes the omitted obstacles.
             waiting: 0,
             ..parked
         };
@@ -447,6 +448,8 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
         }
         _ => EFFECT_KEYS_WAIT.to_owned(),
     };
+    // While the window has no room, more events may wait unread in the source, so the summary's
+    // count is only a minimum.
     let is_lower_bound = relay.window_full || relay.window_at_limit;
     Some(Problem {
         since: parked.obstacles.first()?.since,

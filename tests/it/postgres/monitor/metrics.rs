@@ -68,6 +68,7 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
 
     let sender = &report["walsender"];
     assert_eq!((&sender["pid"], &sender["sync_state"]), (&json!(walsender.pid), &json!("async")));
+    // The server has no `max_slot_wal_keep_size`, so the monitor warns of unlimited WAL.
     assert!(
         has_entry_containing(&report, "warnings", &["max_slot_wal_keep_size", name]),
         "{report}"
@@ -90,7 +91,7 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
     }
     // Without `max_slot_wal_keep_size`, there is no forecast.
     let unlimited = relay.metric("pgoutbox_slot_seconds_to_exhaustion", &[]).await;
-    assert_eq!(unlimited, None, "nobody can tell");
+    assert_eq!(unlimited, None, "there is a forecast without a WAL limit");
 }
 
 /// The missing values appear as soon as the role is granted, without a restart.
@@ -108,7 +109,7 @@ async fn a_role_without_pg_monitor_gets_a_partial_report_and_the_grant_statement
     assert_eq!(found["walsender"]["sync_state"], json!(null));
     let unknown = ["pgoutbox_holding_transaction_seconds", "pgoutbox_walsender_synchronous"];
     for metric in unknown {
-        assert_eq!(relay.metric(metric, &[]).await, None, "{metric} is no 0");
+        assert_eq!(relay.metric(metric, &[]).await, None, "{metric} is unknown, but has a value");
     }
     // These values need no privilege.
     assert_eq!(
@@ -161,21 +162,21 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
 
     open.run("ROLLBACK").await;
     database.sql().run("ROLLBACK PREPARED 'forgotten'").await;
-    fixture.wait_for_report("none", |report| report["holding"] == json!([])).await;
+    fixture.wait_for_report("both to end", |report| report["holding"] == json!([])).await;
 }
 
 /// The lag comes from the server, so it is reported even if the relay has never read from its slot.
 async fn the_lag_includes_unread_wal(server: Server) {
     let begin = Instant::now();
     let fixture = StalledSlot::start(server, &[], SAMPLE_INTERVAL).await;
-    fixture.wait_for_report("a look before it", |_| true).await;
+    fixture.wait_for_report("a look before the write", |_| true).await;
     fixture.write_wal(MIB).await;
     // Wait for the write to show in bytes first. Waiting only for two seconds of lag could return a
     // report from before the write.
     let has_write = |report: &Value| {
         report["slot"]["confirmed_lag_bytes"].as_u64().is_some_and(|lag| lag >= MIB as u64)
     };
-    fixture.wait_for_report("a look after it", has_write).await;
+    fixture.wait_for_report("a look after the write", has_write).await;
     let late = |report: &Value| report["lag_seconds"].as_f64().unwrap() >= 2.0;
     let found = fixture.wait_for_report("a lag of two seconds", late).await;
     // The lag cannot exceed the slot's age.

@@ -1,9 +1,9 @@
-//! Tests rows that PostgreSQL cannot send to the relay, which must halt and print a fix that skips
-//! them.
+//! Tests rows that PostgreSQL cannot send to the relay. The relay must halt, and print a fix that
+//! skips them.
 //!
 //! A WIN1252 database accepts the byte `chr(129)`, which has no equivalent in the relay's client
 //! encoding, UTF-8. Reading it fails with SQLSTATE 22P05 (`untranslatable_character`). The option
-//! `--without <id>` skips such a row.
+//! `--without <id>` of `pgoutbox recover` skips such a row.
 
 use super::{Fixture, payload};
 use crate::support::{Database, Reader, Relay, Server, deduplicated_texts, wait_until};
@@ -55,7 +55,7 @@ async fn an_untranslatable_row_halts_the_stream_until_the_printed_fix_skips_it(s
     // A halted relay periodically checks whether the cause is gone, and logs `halted` each time. It
     // must not restart replication for that check, because each restart would redeliver event
     // 3, which precedes the bad row in its transaction.
-    wait_until("a second look", async || {
+    wait_until("a second `halted`", async || {
         (relay.log().matches("\"message\":\"halted\"").count() >= 2).then_some(())
     })
     .await;
@@ -67,7 +67,7 @@ async fn an_untranslatable_row_halts_the_stream_until_the_printed_fix_skips_it(s
     fixture.apply_fix(fix).await;
     fixture.insert(6..=6).await;
     let mut reader = Reader::new(&fixture.topics);
-    reader.read_until("all others", |all| deduplicated_texts(all).len() == 6);
+    reader.read_until("the valid events", |all| deduplicated_texts(all).len() == 6);
     assert_eq!(deduplicated_texts(reader.read_to_end()), (1..=6).map(payload).collect::<Vec<_>>());
 }
 

@@ -83,6 +83,7 @@ async fn resend_reaches_every_shard(server: Server) {
     let plan =
         run_command(&set.settings, "resend", &["--all", "--shard", "1", "--dry-run"]).unwrap();
     assert!(plan.contains("1 event to") && plan.contains("only 1 of its 2 shards"), "{plan}");
+    // With `--strict`, the command fails unless every selected event is sent.
     let plan = run_command(&set.settings, "resend", &["--all", "--strict"]).unwrap();
     assert!(plan.contains(&format!("2 events to `{}`", fixture.topics.name("order"))), "{plan}");
     let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
@@ -97,6 +98,7 @@ async fn verify_compares_the_events_of_every_shard(server: Server) {
     fixture.insert_in_shard(0, 2, /* event number */ 1).await;
     fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     let _relays = set.start_all_and_wait().await;
+    // Wait until both events have reached Kafka.
     Reader::new(&fixture.topics).read_count(2);
 
     let verify = |arguments: &[&str]| -> Value {

@@ -40,7 +40,7 @@ async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
     assert!(relay.terminate().await.success());
     let sent = reader.read_to_end();
     // Six events were written, and one of them was rolled back.
-    assert_eq!(sent.len(), 5, "nothing is sent twice");
+    assert_eq!(sent.len(), 5, "an event is missing, or an extra one was sent");
     let texts: HashSet<_> = deduplicated_texts(sent).into_iter().map(str::to_owned).collect();
     assert_eq!(texts, [0, 1, 2, 11, 12].map(payload_of).into());
 }
@@ -68,12 +68,12 @@ async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     let mut reader = Reader::new(&outbox.topics);
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
-    assert_eq!(records.len(), history.len(), "nothing is sent twice");
+    assert_eq!(records.len(), history.len(), "an event was sent twice");
 
     // The test proves nothing unless some rows really were late.
     let late = count_late_records(outbox.database.sql(), records).await;
     eprintln!("{late} of {} events were committed after later ones had been sent", records.len());
-    assert!(late > 0);
+    assert!(late > 0, "no row was late");
 }
 
 /// Counts the records that follow a record with a higher `seq` in their partition.

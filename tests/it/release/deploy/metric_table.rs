@@ -16,7 +16,9 @@ fn documented_metrics() -> Vec<Row> {
     let text = read_repo_file("docs/metrics.md");
     let rows = text.lines().filter(|line| line.starts_with("| `pgoutbox_")).map(|line| {
         let cells: Vec<&str> = line.split(" | ").collect();
-        let [name, kind, _unit, labels, _meaning] = cells[..] else { panic!("five cells: {line}") };
+        let [name, kind, _unit, labels, _meaning] = cells[..] else {
+            panic!("this row does not have five cells: {line}")
+        };
         (code_spans(name).concat(), kind.to_owned(), code_spans(labels))
     });
     rows.collect()
@@ -33,7 +35,7 @@ fn the_documentation_lists_exactly_the_registered_metrics() {
     let missing: Vec<_> = registered.iter().filter(|row| !documented.contains(row)).collect();
     let wrong: Vec<_> = documented.iter().filter(|row| !registered.contains(row)).collect();
     assert!(missing.is_empty() && wrong.is_empty(), "missing {missing:#?}\nwrong {wrong:#?}");
-    assert_eq!(documented, registered, "each metric is listed once");
+    assert_eq!(documented, registered, "a metric is listed more than once");
 }
 
 /// Each metric in the first scrape must have the name and type that `metric_families` reports,
@@ -46,6 +48,6 @@ fn scraped_metrics_match_the_registered_families() {
     assert!(rendered.contains(&("pgoutbox_events_received_total", "counter")), "{text}");
     for (name, kind) in rendered {
         let is_listed = metric_families().iter().any(|it| it.name == name && it.kind == kind);
-        assert!(is_listed, "{name} of type {kind}");
+        assert!(is_listed, "`metric_families` lacks {name} of type {kind}");
     }
 }

@@ -91,11 +91,13 @@ async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
     let proxy = Proxy::start(database.cluster().port()).await;
     let proxied_url = database.relay_url_at(proxy.port());
     let relay = Relay::streaming(&settings.with("source.postgres.url", proxied_url)).await;
+    // The alert must not be firing yet when the connection is cut.
     watcher.wait_until_resolved("PgoutboxMonitorDown").await;
 
     proxy.cut();
     watcher.wait_for_alert("PgoutboxMonitorDown", &["cannot be monitored"]).await;
     watcher.wait_for_alert("PgoutboxNoRelayActive", &["the database is unavailable: "]).await;
+    // The relay itself stays live while its database is unreachable.
     let (liveness_code, _body) = relay.get("/livez").await.unwrap();
     assert_eq!(liveness_code, 200);
     proxy.resume();
@@ -113,9 +115,9 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     // The second argument only becomes a part of the database's name.
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
-    // The thresholds are easy to cross. About 100 MB of retained WAL leaves less than 1950 MiB of
-    // the 2 GB limit, and almost any growth forecasts an exhaustion within 998 hours. That
-    // forecast has two rules: the warning raises `PgoutboxSlotExhaustion`, and the critical
+    // The thresholds are easy to cross. Retaining about 100 MB of WAL is enough to leave less than
+    // 1950 MiB of the 2 GB limit, and almost any growth forecasts an exhaustion within 998 hours.
+    // That forecast has two rules: the warning raises `PgoutboxSlotExhaustion`, and the critical
     // rule raises `PgoutboxSlotExhaustionImminent`.
     let rules = [
         ("slot_wal_status", json!({"above": "reserved"})),
@@ -281,6 +283,7 @@ async fn a_synchronous_walsender_raises_an_alert(server: Server) {
         admin.alter_system("synchronous_standby_names", "").await;
         Database::create_on(&postgres.cluster(), "sync").await
     };
+    // The rest of the test uses a connection that was opened after that change.
     database.reconnect().await;
     database.create_outbox().await;
     let watcher = AlertWatcher::new().await;
@@ -338,7 +341,8 @@ async fn create_outbox_database(server: Server) -> Database {
 }
 
 /// Runs `init`, and returns the settings of a relay that sends the alerts of `rules` to `watcher`.
-/// It delivers to standard output, because these tests need no broker.
+/// Each rule is a metric's name and the options that override its default rule, so `{}` keeps the
+/// default threshold. The relay delivers to standard output, because these tests need no broker.
 async fn init_with_alert_rules(
     watcher: &AlertWatcher,
     database: &Database,
