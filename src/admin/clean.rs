@@ -101,8 +101,8 @@ impl CleanPlan<'_> {
         for (table, retention) in tables {
             let described =
                 CleanedTable::describe(session, &config.source, table, retention).await?;
-            // `described` is `None` if the table does not exist.
             let renamed_to = None;
+            // `described` is `None` if the table does not exist.
             let table = described.ok_or_else(|| {
                 publication::missing_table_failure(&TableName::from(table), renamed_to)
             })?;

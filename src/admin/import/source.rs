@@ -94,6 +94,7 @@ pub(super) fn postgres(
     }
 
     postgres.set_with_comments(slot.name.notes.clone(), "slot", slot.name.text.as_str());
+    // The option is looked up even if it is not needed, so that it is not reported as unused.
     let publication =
         connector.get("publication.name").map(|it| translate_value(&it.value, "PUBLICATION"));
     // Debezium's publication is adopted only together with its slot.

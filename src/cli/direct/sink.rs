@@ -146,8 +146,7 @@ impl CommandLineSink {
                 "Creates missing exchanges, each with a queue of the same name.",
                 "create",
                 // This maps a queue's name to its binding key. The sink replaces `${exchange}`
-                // with the name of each exchange, and `#` matches every routing
-                // key.
+                // with the name of each exchange, and `#` matches every routing key.
                 Mapping::of("queues", Mapping::of("${exchange}", "#")),
             ),
             SinkOption::Nats => (

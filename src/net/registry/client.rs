@@ -27,7 +27,7 @@ const ARTIFACTS_PER_PAGE: usize = 500;
 /// The listing of an artifact group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
 
-/// How often a request is repeated after rate limit errors before the log warns of them.
+/// How many times a request is repeated after rate limit errors before the log warns of them.
 const SILENT_RATE_LIMIT_RETRIES: u32 = 2;
 /// How long a command repeats a request after rate limit errors.
 const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
@@ -53,7 +53,7 @@ pub(super) struct RegistryClient<'a> {
     /// Whether Confluent's API also returns a version that is soft-deleted or disabled.
     includes_deleted: bool,
     /// The subject that is being refreshed, or `None` during the initial load. The client reports
-    /// its progress to that subject, or the refresh would time out.
+    /// its progress to that subject, because the refresh would otherwise time out.
     subject_in_refresh: Option<&'a Subject>,
 }
 
@@ -264,7 +264,8 @@ impl<'a> RegistryClient<'a> {
                     None
                 };
                 // A referenced version may have been soft-deleted since, and must still be found. A
-                // reference to "latest" means the latest version that is not deleted.
+                // reference to "latest", or its synonym "-1", means the latest version that is not
+                // deleted.
                 let includes_deleted = !matches!(version.as_str(), "-1" | "latest");
                 let client = RegistryClient { group, includes_deleted, ..self };
                 let found = client.fetch_schema(&subject, Some(version)).await?;
@@ -326,7 +327,7 @@ impl<'a> RegistryClient<'a> {
         let failure = match (status, error_code) {
             (StatusCode::OK, _) => return Ok(answer.into_body()),
             // Only a 404 with the registry's error body means a missing schema. A wrong base URL
-            // gives a plain 404. Karapace also answers a denied read in this way.
+            // gives a plain 404. Karapace reports a denied read as a missing schema too.
             (StatusCode::NOT_FOUND, Some(_)) => Failure::fixable(format!(
                 "{registry} has no {what}"
             ))

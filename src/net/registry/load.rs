@@ -5,8 +5,8 @@
 //! `TOPIC-key` or `TOPIC-value`.
 //!
 //! A [`VersionSource`] fetches the versions for one schema setting. A setting without a registry
-//! has none, and is skipped. With the Avro option `shared`, a topic that has no subject uses the
-//! schema that the subjects of all other topics have in common.
+//! has no such source, and is skipped. With the Avro option `shared`, a topic that has no subject
+//! uses the schema that the subjects of all other topics have in common.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ pub enum LoadPurpose {
 }
 
 impl LoadPurpose {
-    /// Adapts `client` to this purpose. A relay cannot run without its schemas, so only it waits
-    /// indefinitely for a rate limit.
+    /// Adapts `client` to this purpose. A relay cannot run without its schemas, so only a relay
+    /// retries indefinitely after rate limit errors.
     pub(super) fn configure(self, client: RegistryClient<'_>) -> RegistryClient<'_> {
         if self == Self::Relay { client.outlasting_rate_limit() } else { client }
     }
@@ -161,8 +161,9 @@ impl SchemaLoader {
         Ok(self.with_rule_enforcement(source, subjects, started_at))
     }
 
-    /// Makes encryption rules hold a relay's events. A command sends nothing, and `verify` must
-    /// still find the records that were delivered before a rule was added.
+    /// Makes encryption rules hold a relay's events. They are not enforced for a command, because
+    /// it sends nothing, and `verify` must still find the records that were delivered before a rule
+    /// was added.
     fn with_rule_enforcement(
         &self,
         source: VersionSource<'_>,

@@ -73,7 +73,7 @@ impl State {
     }
 
     /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced
-    /// within `REPLACED_SLOT_REPORT_SECONDS`.
+    /// within the last `REPLACED_SLOT_REPORT_SECONDS`.
     pub fn replaced_slot_gap(&self) -> Option<TableGap> {
         let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
             Timestamp::now().seconds_since(*detected_at) < REPLACED_SLOT_REPORT_SECONDS

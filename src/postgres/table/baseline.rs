@@ -135,13 +135,12 @@ impl Baseline {
             precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
         let xid = BaselineColumns::of(table)?.xid;
         // A new row can be within the bounds too, because this server will eventually assign the
-        // foreign IDs to its own transactions. A row therefore also needs a sign that it is
-        // old.
+        // foreign IDs to its own transactions. A row therefore also needs a sign that it is old.
         //
         // With a bound on the creation time, one of three signs is enough: its `xid` is NULL, a
-        // rewrite has copied it, or its `xid` exceeds its `xmin`. A row that was inserted
-        // on this server never has the third sign, because its `xid` is the inserting
-        // transaction, and its `xmin` is that transaction or one that has updated it since.
+        // rewrite has copied it, or its `xid` exceeds its `xmin`. A row that was inserted on this
+        // server never has the third sign, because its `xid` is the inserting transaction, and its
+        // `xmin` is that transaction or one that has updated it since.
         //
         // Without a bound on the creation time, an updated old row cannot be distinguished from a
         // new one, so only a rewrite counts.

@@ -78,8 +78,8 @@ struct PageData {
     paused: Vec<PausedSink>,
     /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
-    /// The most urgent gaps. This and `more_gaps` are released fields for other programs. The web
-    /// UI takes its gaps from `attention`.
+    /// The most urgent gaps. This field and `more_gaps` were part of a release, so they stay for
+    /// other programs. The web UI takes its gaps from `attention`.
     gaps: Vec<GapSummary>,
     /// A sentence that counts the gaps that `gaps` omits, if there are any.
     more_gaps: Option<String>,
@@ -102,8 +102,9 @@ struct PageData {
 /// to retry or skip.
 #[derive(Serialize)]
 struct ParkedCause {
+    /// `brief`, followed by `reason` unless `catching_up` is set.
     text: String,
-    /// The error that ends `text`.
+    /// The error because of which the events wait.
     reason: String,
     /// The start of `text`, which describes the events.
     brief: String,
@@ -142,7 +143,7 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/console/parked.js" => (JAVASCRIPT, include_str!("page/console/parked.js")),
         "/console/pause.js" => (JAVASCRIPT, include_str!("page/console/pause.js")),
         "/console/render.js" => (JAVASCRIPT, include_str!("page/console/render.js")),
-        // Nothing loads this script, but a released route must not disappear.
+        // Nothing loads this script, but a path that a release has served must not disappear.
         "/console/repetition.js" => (JAVASCRIPT, ""),
         "/console/resend.js" => (JAVASCRIPT, include_str!("page/console/resend.js")),
         "/console/summary.js" => (JAVASCRIPT, include_str!("page/console/summary.js")),
@@ -305,8 +306,7 @@ fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traf
             if row_includes_destination {
                 row.waiting += obstacle.events;
                 // `oldest` is the commit time of the row's oldest waiting event. The time at which
-                // the obstacle began serves as an estimate of its events' commit
-                // time.
+                // the obstacle began serves as an estimate of its events' commit time.
                 row.oldest =
                     Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }

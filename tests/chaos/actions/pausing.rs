@@ -13,7 +13,7 @@ use crate::postgres::{LOCK_TIMEOUT, UNDEFINED_TABLE};
 use crate::walk::Walk;
 
 const MAX_RESUME_ATTEMPTS: u64 = 5;
-/// How long a command waits for the relays, which a fault may keep from confirming.
+/// How long `pause` or `resume` waits for the relays to acknowledge it, which a fault may prevent.
 const CONFIRMATION_TIMEOUT: &str = "4s";
 /// After this time, the walk kills a `pause` that a fault has blocked.
 const PAUSE_TIMEOUT_MS: u64 = 8000;
@@ -25,7 +25,8 @@ pub struct ConfirmedPause {
     /// still arrive, in a request that an earlier fault has delayed and that no running relay
     /// knows of.
     first_checked_event: usize,
-    /// The number of the last process that started before the confirmation.
+    /// The number of the last process that started before the command reported the pause. The walk
+    /// numbers its processes in the order of their start.
     last_process: usize,
     confirmed_at: OffsetDateTime,
 }
@@ -58,11 +59,12 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    // No fault can delay the events that follow a settle point, so they also show whether `pause`
-    // waits for those in flight.
+    // Sometimes write events between a settle point and the pause. No fault can delay them, so if
+    // one arrives after the command has returned, `pause` has not waited for the events in flight.
     let mut first_undisturbed_event = None;
     if walk.rng.random_bool(0.25) {
         walk.run_settle_point()?;
+        // The settle point has begun its own line in the step log, so the pause needs a new one.
         walk.log_step(&format!("r{relay} pauses"));
         first_undisturbed_event = Some(walk.events.len());
         walk.write()?;
@@ -92,6 +94,7 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
     let is_in_doubt = !walk.relays[relay].is_streaming()
         || walk.has_fault(|fault| matches!(fault, Fault::Frozen { .. } | Fault::Stalled { .. }));
     if is_confirmed && !is_in_doubt {
+        // Read the records that have already arrived, so that the pause applies only to later ones.
         walk.read_all_deliveries()?;
         walk.relays[relay].confirmed_pause = Some(ConfirmedPause {
             sinks,
@@ -108,8 +111,8 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 impl Walk<'_> {
-    /// Checks what has arrived during the pause, and runs `resume` once. That may leave a pause for
-    /// [`Self::resume_all_sinks`].
+    /// Checks what has arrived during the pause, and runs `resume` once. The command may be
+    /// killed or cover only one sink, and [`Self::resume_all_sinks`] ends any pause that remains.
     pub fn end_pause(&mut self, relay: usize) -> Result {
         self.read_all_deliveries()?;
         self.relays[relay].confirmed_pause = None;
@@ -147,7 +150,8 @@ impl Walk<'_> {
     /// Returns whether the database has a pause for the relay. If a lock prevents the read, it is
     /// assumed to have one.
     fn has_stored_pause(&self, relay: usize) -> Result<bool> {
-        // The pauses are stored in a row of their own, as JSON in the column `polled`.
+        // The pauses are JSON in a row of their own. It reuses the existing column `polled`, so
+        // that the table needs no new column.
         let sql = format!(
             "SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/pause/state' AND polled <> ''"
         );

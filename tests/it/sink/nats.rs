@@ -125,7 +125,8 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..1).await;
 
-    // Insert the row again under the same ID: first unchanged, and then with another payload.
+    // Insert the row again under the same ID: first with its old column `payload`, and then with
+    // another payload.
     for payload in ["payload", r#"'{"n": 1}'"#] {
         let reinsert = format!(
             "WITH old AS (DELETE FROM outbox RETURNING *)
@@ -146,6 +147,7 @@ async fn logins_work_over_mutual_tls() {
     let (certificate, key) = files.issue_client_certificate("relay");
     let user = nkeys::KeyPair::new_user();
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
+    // Each case below replaces this stdout sink.
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
 
     // Each case has the server's `authorization` block, the sink's matching login, and the name of

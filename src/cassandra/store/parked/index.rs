@@ -33,8 +33,8 @@ impl ParkedIndex {
         for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
             let Some(place) = record::parse_row_name(&name) else {
                 // The row cannot be ignored. Events are deleted by the whole range of names between
-                // two events that remain in the index, so a row that the index
-                // lacks would be deleted with its neighbors.
+                // two events that remain in the index, so a row that the index lacks would be
+                // deleted with its neighbors.
                 return Err(Failure::definite(format!(
                     "parked event `{name}` has an invalid name in the state table"
                 )));

@@ -33,7 +33,7 @@ pub(super) struct ScheduleHistory {
     /// columns. It is empty before the first observation.
     identity: String,
     /// The table's `relfilenode`, which a rewrite changes. Only earlier releases read it, after a
-    /// rollback.
+    /// downgrade.
     file: i64,
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
@@ -91,6 +91,7 @@ impl ScheduleHistory {
             let survivor = current.columns.iter().find(|it| has_become(old, it.number));
             let is_kept = match (survivor, current.column(name)) {
                 (None, _) => false,
+                // The column was renamed, and no other has taken its name, which stays as an alias.
                 (Some(renamed), None) => {
                     let alias = RecordedColumn { number: renamed.number, ..old.clone() };
                     next.columns.insert(name.clone(), alias);
@@ -205,7 +206,8 @@ impl ScheduleTable {
         self.history = next;
 
         // The statement overwrites only the history that was read above. If another process has
-        // changed it since, that change stays, and the next observation starts from it.
+        // changed it since, that change stays, and the next observation starts from it. Only
+        // `slot` and `polled` matter in this row, so the other columns get placeholders.
         let Some(row) = &self.history_row else { return Ok(None) };
         let write = format!(
             "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, polled) VALUES ({row}, '', 0, '0/0', NULL, {})

@@ -12,8 +12,8 @@ use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
-/// Lists the columns that have lost a value in the first due rows. The `LIMIT` is larger than one
-/// round's batch, so it includes the row that has stopped the round.
+/// Lists the columns that have lost a value in the first due rows, or in a deferred row. The
+/// `LIMIT` is larger than one round's batch, so it includes the row that has stopped the round.
 const LOST_IN_DUE_ROWS: &str = "
 SELECT DISTINCT unnest(names) AS name FROM (
     (SELECT $lost_columns$ AS names FROM $schedule$ AS candidate
@@ -106,7 +106,7 @@ impl ScheduleTable {
             |name: &str| self.event_columns.iter().any(|it| it.name == name && it.is_in_key);
         // `required` has the columns without which the rows cannot be sent as they are, because the
         // outbox rejects NULL there. A key column is left out if the rows have a default in place
-        // of the lost value.
+        // of the lost value, because the outbox would accept that default.
         let mut required = columns.clone();
         required.retain(|name| {
             outbox.rejects_null(name) && (!is_in_key(name) || self.is_null_if_lost(name))

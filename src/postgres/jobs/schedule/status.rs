@@ -183,6 +183,8 @@ pub(super) fn subscription_message(table: &str, subscription: &str) -> String {
 }
 
 impl ScheduleTable {
+    /// Reads the table's status. This also updates the description of its outbox and, if the table
+    /// has no obstacle, its column history in memory.
     pub async fn status(
         &mut self,
         session: &SqlSession,
@@ -229,7 +231,8 @@ impl ScheduleTable {
         )
     }
 
-    /// Whether a row that was due at `time` is still in the table, with or without an error.
+    /// Whether a row that existed and was due at `time` is still in the table, with or without an
+    /// error.
     pub async fn has_due(&self, session: &SqlSession, time: Timestamp) -> Result<bool, Failure> {
         // The rows with and without an error are in different partial indexes, so each kind gets
         // its own subquery.

@@ -38,8 +38,7 @@ pub async fn park(
     for event in events {
         let row = StoredEvent::new(event, holder.encoding);
         // An oversized value is not stored, so a retry must read it from the outbox row. That
-        // concerns only `parked` events, because the relay does not load the others to
-        // retry them.
+        // concerns only `parked` events, because the relay does not load the others to retry them.
         let needs_outbox_row = event.state == ParkedState::Parked && row.has_omitted_values();
         if !needs_outbox_row || outbox_row::exists(session, &event.event, &event.id).await? {
             stored.push(row);
@@ -79,8 +78,8 @@ fn upsert_sql() -> String {
     let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
-    // `given` is the SQL alias of the new row. It has both the route's columns and the table's
-    // name, so it is passed for both parameters.
+    // `given` is the SQL alias of the new row. It has the sink, key and place as well as the
+    // table's name, so it is passed for both parameters.
     let hash = queue_hash_sql("given", "given");
     let rows_at_place = rows_at_place_sql("$1", "given");
 

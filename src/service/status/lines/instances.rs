@@ -5,8 +5,8 @@ use crate::primitives::unit::counted;
 use crate::relay::report::state::{ParkedStatus, State};
 use crate::service::status::{StatusLine, StatusSnapshot};
 
-/// Returns no lines for a relay without other instances, or for the status of a release that lists
-/// no instances.
+/// Returns a line about the active instance if this one waits beside it, and one line per instance
+/// if there are several. The status of a release that lists no instances gives no lines.
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let Some(this) = status.this_instance() else { return Vec::new() };
     let has_others = status.instances.len() > 1;
@@ -44,6 +44,7 @@ fn active_line(status: &StatusSnapshot) -> StatusLine {
 }
 
 fn count_parked(parked: &ParkedStatus) -> String {
+    // An obstacle's `events` are held or parked, and its `parked` counts only the latter.
     let held = parked.obstacles.iter().map(|it| it.events.saturating_sub(it.parked)).sum();
     let mut counts = Vec::new();
     for (count, noun) in

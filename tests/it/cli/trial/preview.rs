@@ -2,8 +2,8 @@
 //! nothing in the database. A trial falls back to it if, for example, its role has only the
 //! `SELECT` privilege.
 //!
-//! `relay_url` logs in as the relay's role, which has `REPLICATION` but initially no table
-//! privileges. `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise.
+//! `database.relay_url()` logs in as the relay's role, which has `REPLICATION` but initially no
+//! table privileges. `small_unless_soak(a, b)` is `b` in the longer soak runs, and `a` otherwise.
 
 use std::fs;
 
@@ -208,6 +208,7 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     let line = tail.wait_for_log(&["payload"]).await;
     assert!(line.contains(r#"{\"n\": 3}"#), "{line}");
 
+    // `tail` has not consumed the events that it showed, so the relay still delivers both.
     let mut relay = Relay::streaming(&settings).await;
     assert_eq!(printed_until_event(&mut relay, 3).await, [2, 3]);
 }

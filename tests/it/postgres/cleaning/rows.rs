@@ -53,7 +53,7 @@ async fn undelivered_rows_are_not_deleted(server: Server) {
 
         // The cleaner's next pass counts one more row, but must not repeat the warning.
         insert_expired_rows(&database, 1).await;
-        wait_until("a later look", async || {
+        wait_until("the cleaner's next pass", async || {
             (relay.metric("pgoutbox_overdue_rows", &[]).await == Some(101.0)).then_some(())
         })
         .await;
@@ -93,7 +93,7 @@ async fn rows_are_deleted_once_an_older_open_transaction_has_ended(server: Serve
     // processed.
     let progress_is_idle =
         "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
-    wait_until("nothing more to be noted", async || database.sql().value(progress_is_idle).await)
+    wait_until("the progress to stay idle", async || database.sql().value(progress_is_idle).await)
         .await;
     other.run("COMMIT").await;
     wait_for_row_count(&database, 0).await;
@@ -218,7 +218,7 @@ async fn check_reports_a_missing_delete_privilege_or_timestamp_column(server: Se
     let passed_checks = check(&settings).await.findings("ok");
     assert!(
         passed_checks.iter().any(|line| line.contains("once they are 1m old")),
-        "{RETENTION_PERIOD}: {passed_checks:?}"
+        "no finding names the retention period {RETENTION_PERIOD}: {passed_checks:?}"
     );
 }
 
@@ -247,6 +247,8 @@ async fn a_row_referenced_by_a_foreign_key_is_kept_and_reported(server: Server) 
 /// for all older transactions to end.
 async fn clean_names_the_open_transaction_that_holds_rows_back(server: Server) {
     let database = database_with_outbox(server, "open").await;
+    // With an `xid` column, the row counts as processed despite the open transaction, so only the
+    // comparison holds it back.
     database.sql().run("ALTER TABLE outbox ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     let settings = with_retention(Settings::stdout(&database));
     Relay::init(&settings, &database.admin_url());

@@ -59,6 +59,7 @@ async fn a_null_key_is_sent_once_polling_by_status_has_caught_up(
     fixture.admin_command(&["init"]);
     fixture.run_sql(REPLACE_KEY).await;
     let mut relay = fixture.start_relay().await;
+    // Wait until the relay has recorded that it has caught up.
     fixture.wait_for_stored_state("registry @? '$.tables.*.caught_up_xid ? (@ > 0)'").await;
     insert_event_without_key(&fixture, 1).await;
     expect_first_deliveries(&relay, &[1]).await?;
@@ -84,6 +85,7 @@ async fn an_upgrade_holds_lost_keys_that_the_earlier_release_has_not_reached(
     fixture.insert_event(2).await;
     fixture.run_sql(REPLACE_KEY).await;
     let mut relay = Relay::start(&fixture.settings);
+    // The column history gets the member `replaced_at` once the relay has noticed the migration.
     fixture.wait_for_stored_state("registry::text ~ 'replaced_at'").await;
     assert!(relay.terminate().await.success());
 
@@ -156,8 +158,8 @@ async fn an_optional_column_is_added_and_dropped_again(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// Delivers event 1 before `migration` and event 2 after it. Then it restores the database on a
-/// server with lower transaction IDs, runs `recover`, and starts a relay there.
+/// Inserts event 1 before `migration` and event 2 after it, and delivers both. Then it restores the
+/// database on a server with lower transaction IDs, runs `recover`, and starts a relay there.
 async fn recover_on_new_server_after(
     fixture: &mut Fixture,
     migration: &str,

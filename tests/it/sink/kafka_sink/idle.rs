@@ -11,6 +11,7 @@ use super::setup::{self, event};
 use crate::common::proxy::Proxy;
 use crate::support::{Topics, kafka_brokers, wait_until};
 
+/// The sink gets no events and knows no topic, like that of a standby instance.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_without_topics_reconnects_after_an_outage() {
     let port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();

@@ -29,18 +29,22 @@ async fn events_in_flight_are_returned_while_the_broker_hangs() {
     assert!(driver.in_flight_count() > 0);
     driver.recall_in_flight();
     driver.run_until("the sink's report", |driver| driver.resets > resets).await;
-    assert!(!driver.withdrawn.contains(&100), "the broker's socket has it");
+    assert!(!driver.withdrawn.contains(&100), "event 100 was transmitted, but is withdrawn");
 
     // The sink now accepts no events, so a second request to return them causes no reset.
     driver.push((200..300).map(numbered));
     driver.run_for(Duration::from_millis(500)).await;
-    assert_eq!((driver.in_flight_count(), driver.settled_count()), (0, 100), "nothing is taken");
+    assert_eq!(
+        (driver.in_flight_count(), driver.settled_count()),
+        (0, 100),
+        "the sink has accepted events while the broker hangs"
+    );
     driver.recall_in_flight();
     driver.run_for(Duration::from_millis(500)).await;
     assert_eq!(
         (driver.in_flight_count(), driver.resets),
         (0, resets + 1),
-        "there was nothing to give back"
+        "the second request must find nothing in flight, and cause no reset"
     );
 
     // After the broker resumes, each key is in order and ends on its newest event.
@@ -50,7 +54,7 @@ async fn events_in_flight_are_returned_while_the_broker_hangs() {
     for (key, numbers) in deduplicated_numbers_by_key(records.clone()) {
         assert!(numbers.is_sorted(), "{key}: {numbers:?}");
         let (_, last_value) =
-            records.iter().rfind(|(record_key, _)| *record_key == key).expect("there are some");
+            records.iter().rfind(|(record_key, _)| *record_key == key).expect("a record exists");
         assert_eq!(*last_value, format!("{}|", numbers[numbers.len() - 1]).into_bytes(), "{key}");
     }
     driver.stop().await;

@@ -21,8 +21,9 @@ const OPERATOR_INTERVENTION: &str = "57";
 
 impl Reader {
     /// Handles an error in the stream. Some errors occur only with protocol 2, so an error under
-    /// that protocol schedules a fallback and never halts the relay. `Ok` means that the
-    /// session continues after a reconnect.
+    /// that protocol schedules a fallback and never halts the relay. An `OPERATOR_INTERVENTION`
+    /// error is handled as under protocol 1. `Ok` means that the session continues after a
+    /// reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
             failure.error_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
