@@ -1,9 +1,9 @@
 //! Implements the administrative commands. `cli` calls them, and does all parsing, prompting and
 //! printing.
 //!
-//! A command with `--dry-run` has a read-only `plan` and an `apply`. Progress is reported through
-//! callbacks. Most submodules have the name of the command that they implement. A constant such as
-//! `INIT` or `AUDIT` is displayed as the command line of that command.
+//! A command with `--dry-run` has a read-only `plan` and an `apply`. Commands report what they are
+//! doing through callbacks. Most submodules have the name of the command that they implement. A
+//! constant such as `INIT` or `AUDIT` is displayed as the command line of that command.
 //!
 //! The commands share these terms:
 //!

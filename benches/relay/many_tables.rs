@@ -43,7 +43,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         }
     }
 
-    // The reader of the slot is the relay.
+    // `reader_cpu_seconds` is the CPU time of the process that reads the slot, here the relay.
     let cpu_micros_per_event = |run: &Run| run.reader_cpu_seconds * 1e6 / bench.rows as f64;
     let [one, many] = &runs;
     report.record_absolute_median("tables/1/cpu", "µs/event", one, cpu_micros_per_event);

@@ -2,8 +2,8 @@
 //! reloaded.
 //!
 //! A reload is triggered by SIGHUP, by `POST /reload`, by a change of a file that the configuration
-//! references, or, on a standby instance, by a new version in a schema registry. It is prepared on
-//! another thread while the current relay runs: the configuration is read, and the startup checks
+//! references, or, on a standby instance, by a new version in a schema registry. It is prepared in
+//! another task while the current relay runs: the configuration is read, and the startup checks
 //! are run. Only then is the current relay drained and the next one started, so an
 //! invalid configuration changes nothing. [`Reloads`] records the outcome.
 
@@ -274,7 +274,8 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
-    // The next relay inherits the journal and `skip`, the event IDs given to `run --skip`.
+    // The next relay inherits the journal, what is known about the other instances, and `skip`, the
+    // event IDs given to `run --skip`.
     let options = Options {
         is_reload: true,
         journal: journal.clone(),
@@ -320,7 +321,8 @@ async fn run_until_stop_or_reload(
                 pending_reload = Some(start_reload());
             }
             () = wait_for_file_change(&config.watched_files, file_check_delay), if may_reload && !config.watched_files.is_empty() => {
-                // The longer delay takes effect only if this reload fails, since a successful one ends the loop.
+                // The longer delay takes effect only if this reload fails, since a successful one
+                // ends the loop.
                 file_check_delay = RELOAD_RETRY_INTERVAL;
                 pending_reload = Some(start_reload());
             }
@@ -424,8 +426,8 @@ fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
-/// Aborts the pending reload, if there is one. Otherwise, it could bind the HTTP address that the
-/// next reload needs.
+/// Aborts the pending reload, if there is one. If it kept running, it could bind the HTTP address
+/// that the next reload needs.
 fn discard_reload(pending_reload: &mut Option<ReloadTask>) {
     if let Some(task) = pending_reload.take() {
         task.abort();

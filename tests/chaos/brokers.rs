@@ -169,8 +169,8 @@ impl Destination {
     }
 
     fn create_nats_stream(name: String) -> Self {
-        // This line is added to the server's configuration file. `streams` is a client for its
-        // JetStream API.
+        // The argument is added to the server's configuration file. `streams` is a client for the
+        // server's JetStream API.
         let server = NatsServer::start("max_payload: 8MB");
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });

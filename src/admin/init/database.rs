@@ -8,8 +8,8 @@
 //! The functions of `live` run their SQL on the connected database, instead of writing it into a
 //! script.
 //!
-//! This file has the order of the steps, and those for outbox tables, the publication and grants.
-//! The submodules add the others as methods of [`Init`]:
+//! This file sets the order of all steps, and implements those for outbox tables, the publication
+//! and grants. The submodules add the others as methods of [`Init`]:
 //!
 //! | Module | Steps |
 //! |---|---|
@@ -284,8 +284,8 @@ impl Init<'_> {
             self.report("created", &format!("publication {name}"))?;
         }
 
-        // A running relay streams a table as soon as it is published, and must by then be able to
-        // backfill its earlier rows.
+        // Grant the privileges before the repairs below. A running relay streams a table as soon as
+        // it is published, and must by then be able to backfill its earlier rows.
         let mut coverage = preflight::coverage(session, config, &catalog).await?;
         if !coverage.omissions.is_empty() {
             self.grant_outbox_privileges().await?;

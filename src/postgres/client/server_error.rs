@@ -246,6 +246,8 @@ mod tests {
             ("54000", r#"value is too big in tsquery: "alice""#, Nothing, Nothing),
             ("38000", "alice", Nothing, Nothing),
             ("23505", r#"duplicate key value violates "key""#, MessageOnly, MessageOnly),
+            // The next two are shown for the stream, where their codes do not come from an
+            // expression that sees rows, so that `alice` cannot be row data.
             ("42704", "Rolle »alice« existiert nicht", Nothing, Everything),
             ("XX000", "parse error at alice", Nothing, Everything),
             ("42P01", r#"relation "public.outbox" does not exist"#, Everything, Everything),

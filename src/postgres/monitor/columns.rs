@@ -52,7 +52,7 @@ impl ColumnMonitor {
             return Ok(());
         }
 
-        let catalog = Catalog::read(session, source, /* known */ Vec::new()).await?;
+        let catalog = Catalog::read(session, source, /* further table OIDs */ Vec::new()).await?;
         self.report = ColumnReport {
             holds: once_per_pattern(&catalog, source, hold_of),
             outdated_names: once_per_pattern(&catalog, source, outdated_names_of),

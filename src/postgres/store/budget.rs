@@ -20,15 +20,15 @@ use crate::relay::source::RetainedLog;
 
 /// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
-/// The automatic budget is at most `max_slot_wal_keep_size`, and the WAL volume's size, divided by
-/// this number.
+/// `max_slot_wal_keep_size` and the WAL volume's size are each divided by this number, and the
+/// automatic budget exceeds neither result.
 const LIMIT_DIVISOR: u64 = 4;
 /// How often logical decoding writes a snapshot file on a busy server.
 const SNAPSHOT_FILE_INTERVAL: Duration = Duration::from_secs(15);
-/// Neon drops a slot that lags by too many snapshot files. The relay starts to park once an outage
-/// has lasted for the time in which that many are written, divided by this number.
+/// Neon drops a slot that lags by too many snapshot files. The time in which that many are written
+/// is divided by this number, and the relay starts to park once an outage has lasted that long.
 ///
-/// The rest is a margin. A relay that starts during an outage waits that long twice: once before it
+/// The remaining time is a margin. A relay that starts during an outage waits twice: once before it
 /// opens the slot, and again before it parks. A restart also begins the wait again.
 const SNAPSHOT_LIMIT_DIVISOR: u32 = 8;
 
@@ -109,8 +109,8 @@ pub async fn is_exceeded(
 
     let is_own_slot = view.is_some_and(|view| view.stored.has_created_slot());
     let budget = SlotBudget::new(config, is_own_slot);
-    // Only the end of the WAL and `max_slot_wal_keep_size` are needed, so the sample selects no
-    // walsender.
+    // Only the end of the WAL and the server's limits for slots are needed, so the sample selects
+    // no walsender.
     let no_application_name = "";
     let no_walsender_pid = None;
     let probe = WalsenderSample::read(session, no_application_name, no_walsender_pid).await?;

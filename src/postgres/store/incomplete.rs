@@ -161,7 +161,8 @@ impl IncompleteEntry {
     fn has_same_key_and_destination(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
-            // An entry about a former destination stays separate from the others, because no resend can repair it.
+            // An entry about a former destination stays separate from the others, because no resend
+            // can repair it.
             && self.is_rerouted() == other.is_rerouted()
             && (self.key.is_some() || self.slot == other.slot)
     }

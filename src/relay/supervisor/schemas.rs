@@ -21,9 +21,9 @@ impl<B> Relay<B> {
         let publisher = self.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
-            // An event that does not fit the latest version of its schema, as of the relay's start,
-            // can be encoded with an older version. `fallbacks` counts how often that
-            // has happened since the previous report.
+            // An event that does not fit the schema version that is tried first can be encoded with
+            // an older one. `fallbacks` counts how often that has happened since the previous
+            // report.
             metrics.schema_fallbacks.inc_by(fallbacks);
 
             // `failures` lists the registry subjects that could not be refreshed. The status shows

@@ -65,6 +65,8 @@ impl BatchSender<'_> {
             Err(failure) => failure,
         };
         let cause = ErrorCause::of(&failure);
+        // Sending the messages alone helps only if one of them may have caused the failure. If the
+        // failure is in doubt, the service may already have them.
         if messages.len() == 1 || !cause.depends_on_messages() || failure.is_in_doubt() {
             return vec![Err(failure); messages.len()];
         }
@@ -89,6 +91,7 @@ impl BatchSender<'_> {
     /// destination's size limit. Neither service has a specific error code for that. The limit
     /// is read again, because an outdated one could reject a valid event.
     async fn reject_oversized(&self, messages: &[Message<'_>], results: &mut [SendResult]) {
+        // A message within the lowest possible limit cannot be oversized, so it is no suspect.
         let mut suspects = Vec::new();
         for (message, result) in messages.iter().zip(results) {
             if let Err(failure) = result

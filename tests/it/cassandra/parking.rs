@@ -59,9 +59,9 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let bucket = &first.bucket;
     fixture.keyspace.run(&format!("DELETE FROM $k.outbox_events WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{bucket}'")).await;
     fixture.insert(5, 0).await;
-    // The relay reads up to the current time minus `delay`. Row 6 is inserted below, while the
-    // relay runs. If that insert took longer than the delay, the relay would already have read
-    // past the row, and `wait` would return before its delivery.
+    // Lengthen `delay` for row 6, which is inserted below while the relay runs. The relay reads up
+    // to the current time minus `delay`. If that insert took longer than the delay, the relay would
+    // already have read past the row, and `wait` would return before its delivery.
     fixture.settings = fixture.settings_with_source_option("delay", "5s");
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.assert_delivered(&[4, 1, 2, 5]);

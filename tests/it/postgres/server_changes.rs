@@ -97,7 +97,7 @@ async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(se
     // Events 101 to 103 are delivered, but the restore will erase them from the database.
     fixture.insert(101..=103).await;
     let mut reader = Reader::new(&fixture.topics);
-    reader.read_until("what will not have happened", |all| deduplicated_texts(all).len() == 6);
+    reader.read_until("the events before a restore", |all| deduplicated_texts(all).len() == 6);
     fixture.wait_until_all_processed().await;
 
     // Restore the snapshot, and write new events and filler WAL while the relay is cut off.
@@ -114,7 +114,7 @@ async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(se
     relay.wait_for_log(&["the relay state changed since this relay last wrote it"]).await;
     fixture.insert(9..=9).await;
     // The twelve events are 1 to 9 and 101 to 103.
-    reader.read_until("all that has happened", |all| deduplicated_texts(all).len() == 12);
+    reader.read_until("all twelve events", |all| deduplicated_texts(all).len() == 12);
     let expected = (1..=3).chain(101..=103).chain(4..=9).map(payload).collect::<Vec<_>>();
     assert_eq!(deduplicated_texts(reader.records()), expected);
 }
@@ -211,6 +211,7 @@ async fn the_relay_resumes_after_pg_upgrade() {
     let mut relay = Relay::streaming(&fixture.settings).await;
     relay.wait_for_log(&["the server was upgraded"]).await;
     fixture.assert_delivered_up_to(6);
+    // The relay must not ask for `pgoutbox recover`.
     assert!(!relay.log().contains("recover"));
     assert!(relay.terminate().await.success());
     // The relay has stored the new identifier, so the next start reports no upgrade.
@@ -218,9 +219,9 @@ async fn the_relay_resumes_after_pg_upgrade() {
     assert!(!relay.log().contains("upgraded"));
 }
 
-/// Only confirming frees WAL, so a read-only state table or a lack of connections must not stop it
-/// and fill the disk. When the relay reconnects, it must not mistake its advanced slot for a
-/// recreated one.
+/// Only confirming frees WAL. The relay must therefore keep confirming despite a read-only state
+/// table or a lack of connections, or the disk would fill. When it reconnects, it must not mistake
+/// its advanced slot for a recreated one.
 async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) {
     // Autovacuum is off because an ANALYZE makes pgoutput describe the table again. The relay would
     // then hold back the next row until the guard has checked the catalog, which the guard
@@ -250,6 +251,7 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
         fixture.database.wait_confirmed(position).await;
         relay.wait_for_log(&["cannot write `pgoutbox.relay`"]).await;
 
+        // Make the relay reconnect, and find its slot ahead of the stored progress.
         fixture.terminate_connections_named("pgoutbox:%").await;
         sql.run(&undo_fault.replace("{}", name)).await;
     }
@@ -330,6 +332,7 @@ struct Fixture {
 impl Fixture {
     async fn new(database: Database) -> Self {
         database.create_outbox().await;
+        // `seq` is the order column, by which a backfill sorts the rows.
         database.sql().run("ALTER TABLE outbox ADD COLUMN seq bigserial").await;
         Self::with_table(database).await
     }

@@ -102,5 +102,5 @@ async fn debezium_is_recorded() {
 fn assert_only_listed_differences(cases: &[Case], outcomes: &[Outcome]) {
     let mismatches: Vec<String> =
         cases.iter().zip(outcomes).flat_map(|(case, outcome)| case.mismatches(outcome)).collect();
-    assert!(mismatches.is_empty(), "{} surprises:\n{}", mismatches.len(), mismatches.join("\n"));
+    assert!(mismatches.is_empty(), "{} mismatches:\n{}", mismatches.len(), mismatches.join("\n"));
 }

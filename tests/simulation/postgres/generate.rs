@@ -10,8 +10,8 @@ use rand::{Rng as _, SeedableRng as _};
 use super::actions::{Action, CONNECTION_COUNT, Execution, RowKind, TableId};
 use crate::generate::{pick, random_subset, random_weight};
 
-/// Draws the actions of one history from its tables, keys and kinds of row. A repeated entry is
-/// more likely.
+/// Draws the actions of one history from its tables, keys and kinds of row. A table or kind that is
+/// listed several times is drawn more often.
 struct Generator {
     rng: SmallRng,
     tables: Vec<TableId>,
@@ -43,6 +43,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.5, |_| Action::CreateTenant),
     (2, 0.25, |it| Action::Rename(it.table())),
     (2, 0.15, |it| Action::RenameColumn(it.table())),
+    // This revokes the relay's `SELECT` privilege on `Orders`, or grants it again.
     (2, 0.15, |_| Action::ToggleGrant),
     (1, 0.15, |it| Action::Rewrite(it.table())),
     // The crash sets the slot back by this many confirmations.
@@ -71,7 +72,7 @@ const CHOICES: &[Choice] = &[
     // The query takes effect, but its result is lost.
     (4, 0.5, |_| Action::Query(Execution::Uncertain)),
     (8, 0.9, |_| Action::Check),
-    // The round stops before it writes the stored state, so that other actions can come in
+    // This check stops before it writes the stored state, so that other actions can come in
     // between.
     (6, 0.5, |_| Action::CheckUntilWrite),
     (6, 0.9, |_| Action::Survey),

@@ -48,6 +48,8 @@ impl<'a> TableRoute<'a> {
                     return None;
                 }
                 ResolvedName::Fixed(_) => {}
+                // The value may differ between rows, but is the same within one ordering key if
+                // `is_key_part`.
                 ResolvedName::Varying(name) => {
                     if let Some([text]) = listed_values(matcher) {
                         fixed_values.insert(name.clone(), text.clone());

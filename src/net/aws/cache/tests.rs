@@ -72,8 +72,10 @@ async fn a_failed_refresh_backs_off_and_keeps_the_credentials_until_they_expire(
         assert_key(&cache.signer().await.unwrap(), "first");
         sleep(LOOKUP_TIME).await;
     }
+    // The first of these requests started a lookup, whose backoff kept the others from doing so.
     assert_eq!(lookups.load(Ordering::Relaxed), 2);
 
+    // The credentials expire, and the next lookup fails too. The other requests get its error.
     sleep(REFRESH_MARGIN).await;
     for _ in 0..5 {
         assert!(cache.signer().await.is_err_and(|it| it.to_string() == "the provider is down"));
@@ -91,6 +93,7 @@ async fn rejected_credentials_are_replaced_once_and_then_only_after_a_backoff() 
         assert_key(&signer.unwrap().unwrap(), "second");
     }
 
+    // During the backoff, a further rejection starts no lookup, so there is no replacement.
     let second = cache.signer().await.unwrap();
     assert!(cache.replace(&second).await.unwrap().is_none());
     assert_eq!(lookups.load(Ordering::Relaxed), 2);

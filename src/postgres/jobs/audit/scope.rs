@@ -109,7 +109,7 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
 /// its row was written after the horizon.
 pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
-    // `from` is the lowest value of the column that is audited.
+    // A row is audited only if its creation time is `from` or later.
     let from = column.surely_after(state.receipt_horizon(table.oid, table)?.time);
     // The writer's time zone can instead be behind UTC. The values of new rows then reach `from`
     // hours after UTC does, so the same margin is added again.

@@ -40,6 +40,7 @@ pub async fn force_cancel(
         )
     };
 
+    // After an attempt has ended the job, the next one finds no open job, and leaves the loop.
     for attempt in 1..=MAX_LISTING_ATTEMPTS {
         let Some(job_before_lock) = read_canceled_job().await? else { break };
         let tables =
@@ -71,6 +72,7 @@ pub async fn force_cancel(
                 Some(entries) if is_unchanged => entries,
                 _ => incomplete_tables(&tables, &job).into_iter().map(entry).collect(),
             };
+            // `stopped` counts the keys whose resend has stopped early.
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;
@@ -79,6 +81,7 @@ pub async fn force_cancel(
             let additions = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add));
             incomplete::apply_edits(session, set, &additions).await?;
         }
+        // This commits any writes above. Only the relay's `State` is not saved.
         transaction.commit_without_saving().await?;
     }
     Ok(())

@@ -147,7 +147,7 @@ impl DeletionScan {
         let processed_by_reader =
             || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
         // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row
-        // by ID, so that row must stay.
+        // by ID, so that row must stay. `concat` converts the ID to text.
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
             escape_identifier(&outbox.id_column),
@@ -191,8 +191,8 @@ impl DeletionScan {
     /// deletes the deletable ones.
     ///
     /// The sweep's conditions were built from the readers' stored states, which may have become
-    /// invalid since. The guard is an SQL condition that is true while they still apply.
-    /// Returns `None` if it is false, or if another process is cleaning the table.
+    /// invalid since. `delete_guard` is an SQL condition that is true while those states are valid.
+    /// Returns `None` if the guard is false, or if another process is cleaning the table.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
@@ -313,6 +313,8 @@ impl DeletionScan {
                  END LOOP; END",
                 values.collect::<Vec<_>>().join(", ")
             );
+            // With `SET CONSTRAINTS`, a deferred constraint rejects a row within its
+            // subtransaction, instead of failing the commit.
             let quote = dollar_quote(&body);
             let sql = format!(
                 "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"

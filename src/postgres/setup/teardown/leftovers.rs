@@ -20,8 +20,8 @@ use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
-/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. An
-/// index must pass two tests:
+/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. Such
+/// an index is not unique, and passes two tests:
 ///
 /// 1. It is for one of the columns. A partial index must have the column in its predicate, whose
 ///    parse tree (`indpred`) refers to column number N as `:varattno N`. Any other index must start

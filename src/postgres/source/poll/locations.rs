@@ -65,8 +65,8 @@ struct Location {
 pub(super) type SortedPage = (RowPage, Option<i128>);
 
 impl SortedRows<'_> {
-    /// Reads the next page if `key` is the order column. It uses that column's index if there is
-    /// one.
+    /// Reads the next page of a query whose `key` is the order column. It uses that column's index
+    /// if there is one.
     pub(super) async fn page_by_order_column(
         &self,
         after: Option<i128>,
@@ -90,9 +90,9 @@ impl SortedRows<'_> {
         }
     }
 
-    /// Reads the next page if `key` is the row version (`xmin`). An update moves a row to the end
-    /// of that order, beyond a cached list, so only a fresh list can prove that a page is the
-    /// last one.
+    /// Reads the next page of a query whose `key` is the row version (`xmin`). An update moves a
+    /// row to the end of that order, beyond a cached list, so only a fresh list can prove that a
+    /// page is the last one.
     pub(super) async fn page_by_version(
         &self,
         after: Option<i128>,

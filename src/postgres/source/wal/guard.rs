@@ -128,8 +128,8 @@ impl Guard {
         }
     }
 
-    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session
-    /// is fenced.
+    /// Runs checks, and renews or replaces the SQL connection as needed. It returns only if the
+    /// relay's session is fenced.
     async fn run_until_fenced(&mut self, mut session: SqlSession) {
         loop {
             match self.check_until_renewal(&session).await {
@@ -171,7 +171,8 @@ impl Guard {
             tokio::select! {
                 failure = session.closed() => return Err(failure),
                 result = self.check(session) => if let Err(failure) = result {
-                    // The query would probably fail on the next connection too, so pause first. A fenced session does not retry.
+                    // The query would probably fail on the next connection too, so pause first. A
+                    // fenced session does not retry.
                     sleep(if StateOwner::is_fenced(&failure) { Duration::ZERO } else { RETRY_DELAY }).await;
                     return Err(failure);
                 },
@@ -180,7 +181,8 @@ impl Guard {
                 failure = session.closed() => return Err(failure),
                 () = sleep_until(self.effects.wake_at.map_or(renew_at, |at| at.min(renew_at))) => Input::Tick,
                 () = self.link.immediate_check.notified() => Input::CheckRequested(Urgency::Immediate),
-                // A busy reader requests a check with every keepalive, so ignore further requests while one is pending.
+                // A busy reader requests a check with every keepalive, so ignore further requests
+                // while one is pending.
                 () = self.link.routine_check.notified(), if self.tracker.accepts_routine_request() => {
                     Input::CheckRequested(Urgency::Routine)
                 }
@@ -247,12 +249,14 @@ impl Guard {
         // after a long silence, a standby instance may have taken over the slot.
         // `on_response` records the time of a contact.
         //
-        // A login that is refused because of a shutdown counts as contact, since no standby can
-        // connect either. Any other refusal, such as at `max_connections`, does not count.
+        // A login that is refused because of a shutdown counts as contact, since no standby
+        // instance can connect either. Any other refusal, such as at `max_connections`, does not
+        // count.
         let is_contact = match &input {
             Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
         };
+        // A session without stored state records no response, so silence never stops its sending.
         if is_contact && self.queries.owned.is_some() {
             self.link.contact.lock().on_response(now);
         }

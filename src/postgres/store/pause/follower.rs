@@ -119,6 +119,7 @@ impl PauseFollower {
         let row = ExtraRow::<Acknowledgement>::of(&holder.slot);
         // `write_sql` fails only if serialization does, which cannot happen with two numbers.
         let write = row.write_sql(&acknowledgement, &holder.lock_epoch_sql()).ok()?;
+        // A local commit does not wait for a synchronous standby.
         let sql = format!("SET LOCAL synchronous_commit = local; {write}");
         (sql != state.last_acknowledgement_sql).then_some(sql)
     }

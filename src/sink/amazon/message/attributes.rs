@@ -57,6 +57,9 @@ pub(super) fn from_headers(
         }
         let is_from_relay = REPETITION_HEADERS.contains(&name)
             || (is_dead_letter && DEAD_LETTER_HEADERS.contains(&name));
+        // The relay's headers may become one JSON object, which has room for only one text per
+        // name. A repeated name or a value that is not UTF-8 is treated like the event's own
+        // headers.
         if is_from_relay
             && relay_headers.iter().all(|(earlier_name, _)| *earlier_name != name)
             && let Ok(text) = str::from_utf8(value)

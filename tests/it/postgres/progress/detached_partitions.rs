@@ -21,6 +21,8 @@ const DETACH: &str = "ALTER TABLE outbox DETACH PARTITION outbox_old";
 /// Events with one digit go to the partition `outbox_old`, and those with two digits to
 /// `outbox_new`.
 async fn start_polling_partitions(fixture: &mut Fixture) -> Relay {
+    // The fixture backdates `created_at` by a day. Here, rows get the current time instead, so that
+    // the audit sees them as new.
     fixture
         .run_sql(
             "ALTER TABLE outbox RENAME TO model;

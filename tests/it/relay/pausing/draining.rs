@@ -52,6 +52,8 @@ async fn a_request_of_an_ended_session_is_in_doubt_until_it_is_answered(server: 
     let status = relay.wait_status("the doubt", |it| it["paused"][0]["in_doubt"] == 1).await;
     assert!(!is_drained(&status), "{status}");
 
+    // The next session reads the event again, and parks it because of the pause. The sink is
+    // drained only once the earlier request is answered.
     allow_sessions(&fixture.database).await;
     fixture.database.wait_parked([1]).await;
     fixture.billing.release_responses();
@@ -90,6 +92,7 @@ async fn a_paused_kafka_sink_drains_between_sessions(server: Server) {
     fixture.run("pgoutbox pause");
     relay.wait_status("the drained sink", is_drained).await;
 
+    // The paused sink reconnects, but its producer must not send event 2 any more.
     proxy.resume();
     allow_sessions(database).await;
     relay.wait_state("streaming").await;

@@ -58,9 +58,11 @@ async fn either_release_completes_a_resend_of_the_other() {
         }
 
         fixture.assert_exit_and_output(0, command, "");
+        // Only the current binary can list incomplete keys, which the next check needs.
         fixture.outbox.settings.program.clone_from(&programs[NEW]);
         fixture.assert_key_ends_on(40);
-        assert!((1..=40).all(|n| fixture.accepted.lock().contains(&n)));
+        let has_resent_all = (1..=40).all(|n| fixture.accepted.lock().contains(&n));
+        assert!(has_resent_all, "the resend has skipped an event");
     }
 }
 

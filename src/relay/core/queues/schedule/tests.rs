@@ -1,8 +1,8 @@
 //! Tests that keys and destinations are served fairly, and within the memory limits, during a
 //! catch-up.
 //!
-//! Loaded events may take as many bytes as the window allows, but their number is limited to half
-//! of the window's. Of that capacity, one destination may take half of what the others leave free.
+//! The capacity for loaded events is all of the window's bytes, but only half of its number of
+//! events. Of that capacity, one destination may take half of what the others leave free.
 
 use super::*;
 use crate::outbox::{Transaction, Tuple, Value};
@@ -76,6 +76,8 @@ impl CatchUp {
                 failure: Failure::transient("connection refused"),
                 event_id: key.to_string(),
                 since: Timestamp::from_micros(0),
+                // Only an event that was attempted has an age, the time for which it has been
+                // failing.
                 age: (key < failed_keys).then_some(Duration::from_secs(60)),
             };
             let first = place(key, 0);

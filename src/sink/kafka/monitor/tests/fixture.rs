@@ -92,8 +92,8 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
-        // `request_lane` is the sink's own check before it sends, but also passes a partition that
-        // does not exist. `accepts_events` additionally requires an open gate.
+        // `request_lane` is the sink's own check before it sends, but also returns `true` for a
+        // partition that does not exist. `accepts_events` additionally requires an open gate.
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, EVENT_BYTES);
