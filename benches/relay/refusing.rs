@@ -119,6 +119,7 @@ fn change_write_acl(kafka: &PrivateKafka, change: &str, topic: &str) {
     let mut arguments = vec![change, "--allow-principal", "User:relay", "--operation", "Write"];
     arguments.extend(["--topic", topic]);
     if change == "--remove" {
+        // Without this option, `kafka-acls` asks for confirmation.
         arguments.push("--force");
     }
     tokio::task::block_in_place(|| kafka.acl(&arguments));

@@ -1,4 +1,5 @@
-//! Fuzzes the Avro decoder, and the encoder of JSON payloads. Neither may panic, and whatever is encoded must be decodable.
+//! Fuzzes the Avro decoder, and the encoder of JSON payloads. Neither may panic, and whatever is
+//! encoded must be decodable.
 
 #![no_main]
 

@@ -20,6 +20,8 @@ pub(super) async fn publish_states(
     mut backend_states: watch::Receiver<State>,
     publish: impl Fn(State),
 ) -> Infallible {
+    // The results of the sink tests include the fitness, so a change in them publishes the
+    // backend's last state again.
     let mut histories = instances.test_history.subscribe();
     // Until the backend reports a state, the previous one stands.
     let mut is_open = backend_states.changed().await.is_ok();

@@ -159,6 +159,7 @@ impl World<'_> {
             });
         }
         self.observe_routes(first);
+        // Give each new `Migrated` row its shape, with or without a column hold.
         self.resolve_columns(first);
     }
 
@@ -350,6 +351,7 @@ impl World<'_> {
                 self.check_delivery_allowed(id)?;
             }
             self.facts[id].is_written = true;
+            // `facts` is the copy from before this message.
             self.coverage.record_if(Reached::Duplicate, facts.is_written);
             self.coverage.record_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
         }
@@ -440,8 +442,8 @@ impl World<'_> {
     fn check_backlog(&self, message: &Message) -> Checked {
         let id = message.event;
         // A resend normally starts only once the rows that existed at its request are confirmed,
-        // which is what ensures this order. The check therefore covers only those rows of
-        // the latest resend, and not the setting `ResendDuringBacklog`, which omits the wait.
+        // which is what ensures this order. The check therefore covers only such rows, and only in
+        // the latest resend. It is waived under `ResendDuringBacklog`, which omits that wait.
         if message.key == NO_KEY
             || !self.precedes_its_resend(message)
             || self.has_setting(Setting::ResendDuringBacklog)
@@ -582,9 +584,9 @@ impl World<'_> {
 
     /// Checks that the window bounds the core's memory (guarantee 9).
     ///
-    /// `held` is the core's own count of its events. Up to `extra` of them are outside the window,
-    /// because they come from the store, a resend or the lookahead. `read_ids` are the events
-    /// that it has read, without those of the lookahead.
+    /// `held` is the core's own count of all its events in memory. Up to `extra` of them are
+    /// outside the window, because they come from the store, a resend or the lookahead. `read_ids`
+    /// are the events that the core has read, without those of the lookahead.
     pub fn check_memory(&self, read_ids: Range<usize>, held: usize, extra: usize) -> Checked {
         // The source's last batch, of up to `MAX_BATCH` changes, may exceed the window.
         let limit = self.config.source.limits().window_events + MAX_BATCH;

@@ -60,6 +60,7 @@ mod tests {
             let text = format!(
                 "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"
             );
+            // The configuration has no file path, and no environment variable is set.
             invalid_sources(&Config::parse(&text, None, &|_| None).unwrap()).len()
         };
         for source in

@@ -44,7 +44,7 @@ pub struct VerifyReport {
     pub unknown: Deviation,
     /// Events that are not in their topics, and need not be.
     pub absent: AbsentEvents,
-    /// The number of events for each sink that cannot be read back, by sink name.
+    /// The number of events that are routed to sinks which `verify` cannot read, by sink name.
     pub not_read: BTreeMap<String, u64>,
     /// What could not be compared, and why.
     pub notes: Vec<String>,

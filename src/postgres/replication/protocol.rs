@@ -80,6 +80,7 @@ impl Frame {
                 Ok(Self::Data(bytes))
             }
             Some(b'k') if length >= KEEPALIVE_BYTES => {
+                // The type byte before `wal_end` and the send time after it are skipped.
                 bytes.advance(1);
                 let wal_end = Lsn::new(bytes.get_u64());
                 bytes.advance(8);

@@ -180,8 +180,8 @@ impl Lookahead {
     }
 
     /// Whether the lookahead has already read an event that must be delivered before this one. That
-    /// is an event with the same ordering key, and with either the same sink or, because it
-    /// could not be routed, an unknown one.
+    /// is an event with the same ordering key, or with the table-wide key of this event's table.
+    /// Its sink is either the same, or unknown because it could not be routed.
     fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
         let mut keys = [event.ordering_key, Some(table_wide_key(event))].into_iter().flatten();
         keys.any(|key| {

@@ -80,8 +80,9 @@ pub(super) struct Parker {
     /// The request that is being served. It comes from an operator, or is a refresh that the
     /// parker has started because its queues may no longer match the store.
     request: Option<ActiveRequest>,
-    /// The store must be read again. It has moved new dead letters out of their keys' queues, to
-    /// be sent to a dead-letter destination, and `queues` does not know them yet.
+    /// Whether the store must be read again, because it has moved new dead letters out of their
+    /// keys' queues. They await delivery to a dead-letter destination, which `queues` does not know
+    /// yet.
     must_reconcile: bool,
     /// The stored events that a broker may already have, so that an operator's skip may come too
     /// late to prevent their delivery. Either an earlier session may have transmitted them, or
@@ -91,7 +92,7 @@ pub(super) struct Parker {
     may_retry: bool,
     /// Whether an operator has asked to skip events in this session.
     ///
-    /// Intake must then not repeat a backfilled event, which may be among them.
+    /// Intake must then not send a backfilled event again, because it may be one of those skipped.
     has_skipped: bool,
     /// The schema and name of each table whose keys are deferred.
     deferred_tables: HashSet<(String, String)>,
@@ -135,8 +136,8 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
-        // Build the queues from the store's summary. The same update runs after an operator's skip,
-        // but there is none here.
+        // Build the queues from the store's summary. The same update runs after an operator's
+        // request, where it must also account for skipped events.
         parker.reconcile_without_skips(cx, content);
         parker
     }
@@ -209,6 +210,7 @@ impl Parker {
                 || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
+    /// Samples the progress of a catch-up, for the status.
     pub(super) fn observe_catch_up(&mut self, now: Instant) {
         self.queues.observe_catch_up(now);
     }
@@ -406,7 +408,7 @@ impl Parker {
     /// Settles the events that the store has written, and starts the next write. They may be
     /// confirmed only once the write's barrier is durable.
     fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
-        // The `missing` events, which the store could not take, stay unsettled.
+        // The events in `outcome.missing`, which the store could not take, stay unsettled.
         let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
@@ -487,8 +489,8 @@ impl Parker {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
         {
-            // The store moves a dead letter that must still be sent to a queue of its own, of which
-            // the parker learns only by reading the store again.
+            // If a dead letter must still be sent, the store moves it into a queue of its own. The
+            // parker learns of that queue only by reading the store again.
             if self.new_dead_letters.iter().any(|(_, rejection)| rejection.letter.is_some()) {
                 self.must_reconcile = true;
             }

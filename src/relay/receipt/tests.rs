@@ -64,8 +64,9 @@ proptest! {
         let mut receipts = Receipts::default();
         let settled_from = time(0);
         let batch = receipts.open_batch("public", "outbox", settled_from);
-        // An entry is an event ID, a time in ms, and an optional Kafka partition and offset. The IDs are spread over
-        // three routes, so that the batch has several dispositions and receipts share them.
+        // An entry is an event ID, a time in ms, and an optional Kafka partition and offset. The
+        // IDs are spread over three routes, so that the batch has several dispositions and receipts
+        // share them.
         let receipt = |(id, millis, record): (u8, u32, Option<(u32, u64)>)| Receipt {
             key: ReceiptKey::new(&[id], Some(time(millis.into()))),
             disposition: Disposition::new(FinalOutcome::Dropped, Some(format!("route {}", id % 3)), /* reason */ None),
@@ -73,7 +74,8 @@ proptest! {
             record: record.map(|(partition, offset)| RecordOffset { partition, offset }),
         };
         let written: Vec<_> = entries.into_iter().map(receipt).collect();
-        // This argument only feeds the batch's range of creation times, which is not part of a decoded receipt.
+        // `created` only extends the batch's range of creation times, which is not part of a
+        // decoded receipt.
         let created = None;
         for receipt in &written {
             receipts.push(batch, receipt.key, created, &receipt.disposition, receipt.at, receipt.record);

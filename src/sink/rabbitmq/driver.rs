@@ -39,6 +39,8 @@ impl StateHandle {
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
+        // The closure returns the mailbox's number for the last report, from which the state can
+        // later tell whether the relay has taken these reports.
         state.flush(|reports| {
             let mut last_number = 0;
             self.mailbox.put_all_numbered(reports.drain(..), |number| last_number = number);

@@ -22,7 +22,7 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// The counts for [`Self::recovery_count`].
+    /// The counts for [`Self::recovery_count`], which a sink may append to its deduplication IDs.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -43,7 +43,7 @@ struct InboxState {
     /// pushed an event and only then took that reset, it would enqueue the event a second
     /// time.
     required_reports: Option<u64>,
-    /// Whether an event was refused, so that the relay waits for `Report::Room`.
+    /// Whether `push` has declined an event, so that the relay waits for `Report::Room`.
     must_report_room: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,

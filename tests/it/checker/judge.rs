@@ -54,7 +54,7 @@ pub(crate) struct Report {
     /// destination.
     pub(crate) unexpected: Vec<String>,
     /// Events that first arrived after a later event of their ordering key, or in another lane
-    /// than its first event.
+    /// than that key's first event.
     pub(crate) reordered: Vec<Uuid>,
     /// Events whose key, value or headers do not match their row.
     pub(crate) altered: Vec<Uuid>,

@@ -64,6 +64,7 @@ async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
         panic::resume_unwind(Box::new(()));
     };
     panic::catch_unwind(failing_test).unwrap_err();
+    // Delete the original log, so that only the saved copy remains.
     drop(dir);
     assert_eq!(take_saved_logs(), "first start\nsecond start\n");
 }

@@ -83,8 +83,8 @@ async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
         sql.value("SELECT error FROM pgoutbox.scheduled_outbox").await.unwrap().contains(SECRET)
     );
 
-    // Now the cast succeeds, and the row causes a check_violation (23514). The log may name the
-    // constraint.
+    // Clearing `error` makes the relay try the row again. Now the cast succeeds, and the row causes
+    // a check_violation (23514). The constraint's name is not row data, so the log must show it.
     sql.run("UPDATE pgoutbox.scheduled_outbox SET payload = '{\"to\": 0}', error = NULL").await;
     expect_redacted(&settings, &["23514", "on `known`"]).await;
 }

@@ -42,7 +42,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     // `check` announces the topic, but must not create it.
     let announcement = "`run` creates it with 2 partitions, `retention.ms=864000001`";
     check(&settings).await.expect_finding_and_get_fix("ok", &[&orders, announcement]);
-    assert!(!topics.exists("orders"), "created by a look");
+    assert!(!topics.exists("orders"), "`check` has created the topic");
 
     // A topic with a fixed name is created at startup, and one from a template when its first event
     // arrives.
@@ -53,6 +53,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     .await;
     assert_eq!(topics.partitions("orders"), 2);
     database.insert("payment", "1", 1).await;
+    // Wait until the event has arrived.
     Reader::new(&topics).read_count(1);
     assert_eq!(topics.partitions("payment"), 2);
 }
@@ -85,6 +86,7 @@ async fn a_missing_create_permission_halts_the_relay_until_it_is_granted(server:
     relay.wait_for_log(&["cannot be created: not authorized", &suggested_acl]).await;
     relay.wait_state("halted").await;
 
+    // With the permission, the event arrives and the relay resumes without a restart.
     allow(&["--operation", "Create"]);
     Reader::new(&topics).read_count(1);
     relay.wait_state("streaming").await;
@@ -113,6 +115,8 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
         .wait_for_log(&["WARN", "lacks permission to create or bind exchange `orders`", fix])
         .await;
 
+    // The relay tries again only before the first message to an exchange, so `check` still finds
+    // the objects missing.
     rabbit.allow_everything();
     let checked = check(&settings).await;
     for missing in

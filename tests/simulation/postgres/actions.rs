@@ -41,7 +41,8 @@ pub const CONNECTION_COUNT: usize = 3;
 /// One step of the application, the server, an operator or the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Inserts in the connection's transaction, unless another one has locked the key.
+    /// Inserts in the connection's transaction, unless another open transaction has written the
+    /// same key to that table.
     Insert(Connection, TableId, Key, RowKind),
     /// Writes so many unrelated rows that pgoutput streams the transaction before its commit. A
     /// history with this action configures the relay with `large_transactions: stream`, so that
@@ -63,7 +64,7 @@ pub enum Action {
     /// Commits a transaction that touches no outbox table.
     Unrelated,
 
-    /// Adds the table to the publication. `Tenant` is created first.
+    /// Adds the table to the publication. If that table is `Tenant`, it is created first.
     Publish(TableId),
     Unpublish(TableId),
     /// Creates `Tenant` without publishing it.

@@ -111,7 +111,7 @@ pub struct Server {
     open: [Option<Transaction>; CONNECTION_COUNT],
     ddl_statements: u64,
     pub next_xid: u64,
-    /// One more than the latest transaction that has ended.
+    /// One more than the highest ID of a transaction that has ended.
     xmax: u64,
 }
 
@@ -172,6 +172,7 @@ impl Server {
             let writer = |id: &RowId| Writer {
                 relation: self.rows[*id].table.oid(),
                 transaction: transaction.xid.to_string(),
+                // Any process ID will do. `None` would stand for a prepared transaction.
                 pid: Some(1),
             };
             transaction.rows.iter().map(writer).collect::<Vec<_>>()
@@ -374,6 +375,7 @@ impl Server {
     /// PostgreSQL waits for them.
     pub fn create_slot(&mut self) -> Lsn {
         self.commit_all();
+        // An unrelated record puts the new slot beyond every earlier position.
         self.execute(Change::Other);
         self.slot_positions = vec![self.wal_end()];
         self.wal_end()

@@ -117,7 +117,8 @@ mod tests {
     /// Returns the fix of the warning about `route`, if there is one.
     fn fix(order_by: Option<&str>, route: &str) -> Option<String> {
         let config = config(order_by, route);
-        // The route must not have the opposite fault, a split ordering key.
+        // The route must not have the opposite fault, a split ordering key. `&[]` is the list of
+        // shapes: no table's columns are known.
         assert!(split_key_warnings(&config, &[]).is_empty(), "{route}");
         wide_group_warnings(&config, &[]).pop()?.fix
     }

@@ -71,7 +71,7 @@ fn to_standard_json(text: &str) -> String {
                 }
                 out.push(c);
             }
-            // YAML does not allow a tab wherever JSON does.
+            // JSON allows tabs in some places where YAML does not.
             '\t' => out.push(' '),
             _ => out.push(c),
         }

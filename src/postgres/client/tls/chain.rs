@@ -55,8 +55,8 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
 /// Verifies the chain with webpki against the same CAs, and returns `Some(())` if it is trusted.
 ///
 /// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working.
-/// Unlike OpenSSL, it does not treat a certificate that has its CA's subject as self-signed. This
-/// check ignores revocation lists.
+/// Unlike OpenSSL, webpki does not treat a certificate that has its CA's subject as self-signed.
+/// This check ignores revocation lists.
 fn verify_with_webpki(encryption: &Encryption, tls: &SslRef) -> Option<()> {
     let roots = match &encryption.root_cert {
         Some(path) => file_roots("sslrootcert", path),

@@ -1,6 +1,7 @@
 //! Runs the background task in which a relay audits its tables and deletes expired receipts.
 //!
-//! The task closes its connection between two audit rounds. The next round retries after a failure.
+//! The task closes its connection between two audit rounds. If a round fails, the next one tries
+//! again.
 
 use std::time::Duration;
 

@@ -82,8 +82,8 @@ pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<
     session.commit(ERROR_CONTEXT).await
 }
 
-/// Drops the slots of the replaced set, unless a stored relay has the same name. Returns the names
-/// of the dropped slots.
+/// Drops the slots of the replaced set, except any whose name belongs to a relay that has stored
+/// state. Returns the names of the dropped slots.
 pub async fn drop_replaced_slots(
     session: &SqlSession,
     set: &str,
@@ -118,7 +118,7 @@ pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> R
     transaction.commit(&state).await
 }
 
-/// Drops the slot of a pending shard, unless a concurrent `reshard` has handed over to it.
+/// Drops the slot of a pending shard, unless a concurrent `reshard` has activated that shard.
 pub async fn drop_pending_slot(session: &SqlSession, view: &RelayView) -> Result<(), Failure> {
     let name = &view.stored.row.slot;
     let transaction = StateTransaction::begin(session, name).await?;

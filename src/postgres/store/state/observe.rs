@@ -50,9 +50,9 @@ impl State {
     /// configuration does not read.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
-        // `retire_table` remembers the OID and name of a dropped table. The audit accepts the
-        // receipts of an unknown table for any table, to allow for a rename and a restore,
-        // and must not do so with those of a dropped one.
+        // Remember the OID and name of each dropped table. To allow for a rename and a restore, the
+        // audit lets the receipts of a table that it does not know match the rows of any table.
+        // The receipts of a dropped table must not match in that way.
         for oid in &catalog.dropped {
             self.retire_table(*oid);
         }
@@ -73,7 +73,8 @@ impl State {
                 self.registry_mut().tables.insert(table.oid, entry);
             }
         }
-        // The slot can still have events of a dropped table, so that counts as a predecessor too.
+        // A dropped table can be a predecessor too, because the slot can still have its events. The
+        // predecessors are therefore found before the dropped tables' entries are removed.
         let predecessors = self.find_predecessors(catalog);
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for table in catalog.tables.values() {
@@ -84,8 +85,8 @@ impl State {
         }
 
         // A known table that is no longer configured may have become part of a configured one.
-        // Otherwise the next loop pins it. While the poller drains a replaced table, its catalog
-        // lists that table in both `tables` and `unconfigured`, and it must not be merged.
+        // Otherwise the next loop pins it. A replaced table that the poller is draining is in both
+        // `catalog.tables` and `catalog.unconfigured`, and must not be merged.
         for member in
             catalog.unconfigured.values().filter(|it| !catalog.tables.contains_key(&it.oid))
         {
@@ -289,8 +290,8 @@ impl State {
             // backfill.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
-            // This flag is only for a slot that PostgreSQL invalidated and the relay itself
-            // replaced.
+            // `was_invalidated` is set only if PostgreSQL invalidated the slot and the relay itself
+            // replaced it.
             self.checkpoint.was_invalidated = false;
         }
 
@@ -335,6 +336,7 @@ impl State {
             // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
+            // A `caught_up_xid` of 0 says that the unread rows can be of any age.
             entry.caught_up_xid = Some(0);
             entry.renumber_filter(table);
             let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));

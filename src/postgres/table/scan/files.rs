@@ -113,7 +113,7 @@ pub(super) async fn partition_constraints(
 
     // A constraint is unusable if it names a type or a function in a schema that the database role
     // may not use. To find out, run a query that contains all the constraints but reads no
-    // rows. It then fails with an error that a retry would not resolve.
+    // rows. If one is unusable, that query fails with an error that a retry would not resolve.
     let probe_sql = format!(
         "SELECT FROM {} WHERE false AND {}",
         table.name.sql(),

@@ -64,9 +64,9 @@ pub(super) fn request_refresh(
 }
 
 impl Parker {
-    /// Retries the events whose wait may have ended, even while the session is winding down. If a
-    /// destination has a new schema version, the events that its older versions rejected are
-    /// retried too.
+    /// Retries the events whose wait may have ended, even while the session is draining. If there
+    /// is a new schema version for a destination, the events that failed against the older versions
+    /// are retried too.
     pub(super) fn apply_schema_updates(&mut self, cx: &mut Context<'_>) {
         // No retry may start while an operator's request is being served, or after the session has
         // lost its source.

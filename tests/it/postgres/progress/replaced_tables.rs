@@ -77,9 +77,9 @@ async fn a_polled_table_that_stays_configured_comes_first(mut fixture: Fixture) 
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// The new table awaits its backfill, which an open transaction delays. That transaction then
-/// replaces the table again, and renames it to `middle`. The relay must report that name, and
-/// deliver all events in order once it is configured.
+/// The outbox is replaced, and an open transaction delays the new table's backfill. That
+/// transaction then renames the new table to `middle`, and gives its name to a third table. The
+/// relay must report the name `middle`, and deliver all events in order once that is configured.
 async fn a_second_replacement_before_the_backfill_names_its_fix(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -95,6 +95,7 @@ async fn a_second_replacement_before_the_backfill_names_its_fix(
         .await;
     let migration = fixture.open_transaction(&insert_event_sql("outbox", 2)).await;
     let mut relay = Relay::start(&fixture.settings);
+    // The stored state names the open transaction once the backfill waits for it.
     fixture.wait_for_stored_state("registry::text ~ 'transaction of pid'").await;
     migration
         .run("ALTER TABLE outbox RENAME TO middle; ALTER TABLE third RENAME TO outbox; COMMIT")

@@ -85,7 +85,7 @@ async fn postgres_restarts_and_crashes_under_load_lose_nothing(server: Server) {
         reader.read_count(reader.records().len() + 1);
         tokio::task::block_in_place(|| match mode {
             "crash" => postgres.kill(),
-            mode => assert!(postgres.stop(mode).has_stopped, "no end"),
+            mode => assert!(postgres.stop(mode).has_stopped, "the server did not stop"),
         });
         postgres.start_again().await;
         fixture.database.reconnect().await;
@@ -166,8 +166,8 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
 #[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
-    // A relay with a single sink normally starts only once it connects. With a second sink, it
-    // starts although Kafka cannot connect.
+    // A relay with a single sink normally starts only once that sink has connected. With a second
+    // sink, the relay starts although the Kafka sink cannot connect.
     let settings = fixture.settings.clone().with("sinks.other", serde_json::json!({"stdout": {}}));
     let environment = [("PGOUTBOX_SABOTAGE", "forget_brokers")];
     let _relay = Relay::start_with(&settings, /* arguments */ &[], &environment);

@@ -9,7 +9,7 @@ use crate::support::{Reader, Relay, Server, deduplicated_texts, wait_until};
 on_postgres!(a_backlog_is_delivered_no_faster_than_max_rate);
 
 /// How far the count may run ahead of the rate. The limiter releases up to 50 ms of events at once,
-/// which is 2 here, and 1 is a margin.
+/// which is 2 events here. The third event is a margin.
 const MAX_BURST_EVENTS: f64 = 3.0;
 
 /// A relay that may send 40 events per second starts with a backlog of 200. No sample of its
@@ -20,7 +20,7 @@ async fn a_backlog_is_delivered_no_faster_than_max_rate(server: Server) {
     let started_at = Instant::now();
     let relay = Relay::start(&fixture.settings.clone().with("max_rate", json!(40)));
     // The status field `blocked_by` explains why the oldest undelivered event is waiting.
-    wait_until("the limit to be named", async || {
+    wait_until("the status to name `max_rate`", async || {
         let status = relay.status().await?;
         let reason = status["blocked_by"]["reason"].as_str()?;
         reason.contains("max_rate").then_some(())

@@ -28,6 +28,7 @@ async fn a_refused_reload_is_reported_until_one_succeeds(server: Server) {
     let unusable = settings.clone().with("source.postgres.publication", "nothing");
     relay.rewrite_config(&unusable);
     assert_reload(&unusable, &[], /* exit code */ 1, "`nothing`");
+    // After both refusals, the relay still delivers with its old configuration.
     database.insert("order", "a", 1).await;
     relay.wait_printed(1).await;
 
@@ -48,6 +49,7 @@ async fn a_changed_token_is_reloaded_by_process_id(server: Server) {
     let protected = settings.clone().with("http.token", "first");
     relay.rewrite_config(&protected);
     assert_reload(&protected, &[], /* exit code */ 0, "reloaded");
+    // The endpoint now refuses requests that lack the token.
     assert_eq!(relay.get("/reload").await.unwrap().0, 401);
     assert_eq!(http::post(settings.http_port(), "/reload", "{}").await.unwrap().0, 401);
 
@@ -65,6 +67,7 @@ async fn a_changed_token_is_reloaded_by_process_id(server: Server) {
 async fn another_file_or_relay_is_not_reported_as_reloaded(server: Server) {
     let (_database, settings, mut relay) = start_relay(server).await;
 
+    // The command's file describes another relay, so this relay must not be asked to reload.
     let other_relay = settings.clone().with("source.postgres.slot", "other");
     assert_reload(&other_relay, &[], /* exit code */ 1, "but the file has `other`");
     relay.wait_status("no attempt", |status| status["reload"]["attempt"] == 0).await;

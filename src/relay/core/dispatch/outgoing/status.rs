@@ -100,8 +100,8 @@ impl SinkDispatcher {
     }
 
     /// Returns the status while no session is running. The sink still puts reports in its mailbox
-    /// then, but no core reads them, so `blocked` is outdated. The waiting reports are
-    /// therefore applied to the result here, and stay in the mailbox.
+    /// then, but no core reads them, so the list of blocked destinations is outdated. The waiting
+    /// reports are therefore applied to the result here, and stay in the mailbox.
     pub fn status_between_sessions(&self) -> SinkStatus {
         let mut status = self.status();
         self.mailbox.peek(|report| {

@@ -9,6 +9,7 @@ const CREATE_TOPIC: &str = "kafka-topics.sh --create --topic orders";
 #[test]
 fn a_healthy_relay_takes_six_lines() {
     let (mut relay, mut monitor) = healthy();
+    // The relay has caught up with the end of the WAL, and its old error must not be shown.
     monitor.wal_position = relay.confirmed.lsn();
     relay.last_error = Some(LastError { at: Timestamp::default(), reason: "long over".to_owned() });
     insta::assert_snapshot!(render_short(&relay, &monitor), @r"
@@ -24,6 +25,7 @@ fn a_healthy_relay_takes_six_lines() {
 #[test]
 fn polling_and_cassandra_show_their_own_backlog() {
     let (mut relay, mut monitor) = healthy();
+    // Only the report about a polling relay has a count of unsent events.
     monitor.unsent_events = Some(0);
     let polling = render_short(&relay, &monitor);
     assert_once(&polling, &["tables      no unprocessed rows"]);
@@ -118,6 +120,7 @@ fn a_pause_is_named_and_does_not_hide_a_filling_disk() {
                 "until the WAL volume is full",
             ],
         );
+        // Events that only wait for the pause must not come with the advice to skip them.
         assert!(!text.contains("parked skip"), "{text}");
     }
 }
@@ -173,6 +176,7 @@ fn render_short(relay: &RelayStatus, monitor: &SlotReport) -> String {
 
 fn plain_text(lines: &[StatusLine]) -> String {
     let use_color = false;
+    // A width of `usize::MAX` truncates no line.
     Vec::from_iter(lines.iter().map(|line| line.render(use_color, usize::MAX))).join("\n")
 }
 

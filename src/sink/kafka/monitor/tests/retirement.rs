@@ -5,7 +5,9 @@
 //! labels of the reports. Every retirement sends `Report::Room`, whose label is `room`.
 //!
 //! `fixture.leaders` has one broker ID per partition, and is empty if the topic is missing. A
-//! topic's `partition_counters` has one entry per partition in use.
+//! topic's `partition_counters` has one entry per partition in use, and its `pending_count` is a
+//! changed partition count that waits for the relay's next session. `fixture.send` returns whether
+//! the partition has accepted the event.
 
 use std::time::Duration;
 
@@ -150,6 +152,7 @@ fn a_deleted_topic_that_a_route_names_without_placeholders_stays_blocked() {
     // A topic that a route names without placeholders is never retired.
     fixture.topic.lock().usage = TopicUsage::Literal;
     fixture.leaders.clear();
+    // Wait beyond `BLOCKED_IDLE_TIMEOUT`.
     fixture.run_seconds(700);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
 }
