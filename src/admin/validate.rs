@@ -199,6 +199,7 @@ routes:
             let text = format!(
                 "{{source: {{postgres: {{url: x}}}}, http: {{show_payloads: true, {http}}}}}"
             );
+            // The text is parsed without a file name or variables, and no columns are known.
             assert_eq!(
                 warnings(&Config::parse(&text, None, &|_| None).unwrap(), &[]).len(),
                 expected_warnings,

@@ -117,6 +117,8 @@ pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
 
         let instances = runtime.block_on(Box::pin(InstancesAfterReload::observe(&peer, *status)));
         print(&instances.describe()).map_err(output_failure)?;
+        // The command fails if this instance has lost the stream to one that may lack the new
+        // configuration.
         if was_active {
             instances.require_new_configuration(&url)?;
         }

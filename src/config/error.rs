@@ -24,10 +24,10 @@ const MIN_TYPO_SIMILARITY: f64 = 0.7;
 const SYNONYMS: [(&str, &str); 4] =
     [("bootstrapservers", "brokers"), ("servers", "brokers"), ("dsn", "url"), ("uri", "url")];
 
-/// One mistake in a configuration: `pgoutbox.yaml:7:5: unknown key `slotname`, did you mean
-/// `slot`?`.
+/// One mistake in a configuration, as in
+/// ``pgoutbox.yaml:7:5: unknown key `slotname`, did you mean `slot`?``.
 ///
-/// The text never shows a value that may be a secret, and no line of the file.
+/// The text never quotes a line of the file, or a value that may be a secret.
 #[derive(Debug)]
 pub struct ConfigError {
     file: Option<PathBuf>,

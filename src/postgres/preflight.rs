@@ -245,8 +245,9 @@ impl Preflight {
             if let Some(hold) = &table.shape.bindings.hold {
                 self.findings.push(finding(&hold.to_failure(), severity_of_hold));
             } else if table.is_named || !has_warned_of_pattern {
-                // A migration renames the column in every tenant's table, so one of them serves as
-                // an example.
+                // Each table that is configured by name (`is_named`) gets its warnings. Of those
+                // that match a pattern, one serves as an example, because a migration renames the
+                // column in every tenant's table.
                 for warning in table.resolver.outdated_names() {
                     self.findings.push(finding(&warning, Level::Warning));
                     has_warned_of_pattern = has_warned_of_pattern || !table.is_named;
@@ -256,7 +257,8 @@ impl Preflight {
         Ok(())
     }
 
-    /// Records which other instance holds the polling lease, and reports the gaps.
+    /// Records which other instance holds the polling lease. For a validation, it also reports the
+    /// gaps, and the events that column migrations affect.
     ///
     /// It does nothing in two cases. A state that was restored from a dump is not *trusted* to say
     /// which rows are processed. A state in the oldest format (`V0`) records only that the slot

@@ -38,7 +38,8 @@ pub(super) enum ValueSource {
     JsonMember(usize, Vec<String>),
     /// The literal text in a template, or a role's fixed value from the configuration.
     Constant(Bytes),
-    /// The role or former column of this name, which the configuration sets to `null`.
+    /// A name that the configuration sets to `null`: a role, or a column in the setting
+    /// `former_columns`.
     Null(String),
     /// `${@table}`, the qualified name of the row's table.
     Table,

@@ -306,7 +306,8 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
 }
 
 /// Returns whether `job` commits a write. An operator's retry writes only if it names event IDs,
-/// because only then does it return dead or skipped rows to the state `Parked`.
+/// because only then does it return dead or skipped rows to the state `Parked`. `Locate` is not
+/// listed, because the core answers that request without the store.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
         StoreJob::Load(..)

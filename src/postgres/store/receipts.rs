@@ -13,7 +13,7 @@
 //! | `written_at`, `number` | The batch's *position*: the time of its write, and a serial number |
 //! | `keys` | Each event's *receipt key*: a digest of its ID, followed by one of its creation time if that is known |
 //! | `outcomes` | The distinct results of the events, which the code calls *dispositions* |
-//! | `details` | The rest of each receipt in packed form, with times relative to `settled_from` |
+//! | `details` | The rest of each receipt, packed, with times relative to the column `settled_from` |
 //! | `oldest_created`, `newest_created` | The bounds of the events' creation times, or NULL if those are unknown |
 //!
 //! A table is *retired* if it was dropped or removed from the relay. The state lists it until its

@@ -6,7 +6,7 @@
 //! - If `http.token` is configured, the request must carry it as a bearer token.
 //! - Otherwise, both the peer address and the `Host` header must identify the relay's own machine.
 //!   The address is not enough, because another site can point its own name at this machine and use
-//!   a local browser (DNS rebinding).
+//!   a local browser (DNS rebinding). Nor may the request come from a page of another origin.
 //! - The content type must be JSON. A browser sends JSON to another site only if that site allows
 //!   it through CORS, which this endpoint never does.
 

@@ -46,6 +46,7 @@ pub(super) struct ResendBody {
     /// Whether to resend only the selected events, as `--only` does. By default, the later events
     /// of their keys are resent too, so that each key's newest event arrives last.
     only: bool,
+    /// The most events to resend per second.
     rate: Option<NonZeroU32>,
     dry_run: bool,
 }
@@ -82,13 +83,15 @@ enum ResendRequestState {
 
 /// What a request does with the backend's stored resends.
 enum ResendAction {
+    /// Counts the selected events, and then stores the resend unless `is_dry_run` is set.
     Plan { options: Box<ResendOptions>, is_dry_run: bool },
     Cancel { force: bool },
     ReadProgress,
 }
 
 impl ResendBody {
-    /// Requires either a filter or `all`, as the command does. A table alone selects nothing.
+    /// Requires a filter or `all`, but not both, as the command does. `table` does not count as a
+    /// filter.
     fn into_options(self) -> Result<ResendOptions, Failure> {
         let filters = [&self.key, &self.event_type, &self.aggregate_type, &self.since, &self.until];
         let has_filter = !self.ids.is_empty() || filters.into_iter().any(Option::is_some);
@@ -288,7 +291,8 @@ fn describe_progress(resend: &ResendStatus) -> Value {
     };
     json!({
         "state": state,
-        // A resend also repeats the events that are written to its keys while it runs, so it can exceed its plan.
+        // A resend also repeats the events that are written to its keys while it runs, so it can
+        // exceed its plan.
         "events": resend.events.max(progress.sent),
         "sent": progress.sent,
         "not_sent": progress.not_sent,

@@ -197,6 +197,8 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
 /// would consider it processed. The event `old` is scheduled first but moved last. The test polls
 /// the standard outbox by transaction ID, and then a custom outbox by its status column.
 async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) {
+    // This outbox has two more difficulties: `error` is also the name of one of the schedule
+    // table's own columns, and the generated column `size` cannot be copied.
     let outbox_with_status_column = "CREATE TYPE state AS ENUM ('new', 'sent');
         CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
             created_at timestamp NOT NULL, status state NOT NULL, error int, size int GENERATED ALWAYS AS (length(event_type)) STORED)";

@@ -170,6 +170,8 @@ async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     let on_standby = standby.cluster().connect("postgres").await;
     let synced_slot_query =
         "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE synced AND NOT temporary";
+    // The standby's copy of the slot stays temporary until the primary's slot has advanced, for
+    // which `pg_log_standby_snapshot` writes the necessary WAL record.
     wait_until("the standby to have the slot", async || {
         fixture.database.sql().run("SELECT pg_log_standby_snapshot()").await;
         on_standby.value(synced_slot_query).await

@@ -101,6 +101,7 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     // `end`.
     let locker = outbox.database.connect().await;
     let sql = outbox.database.sql();
+    // Event 10 commits after `end`, so its delivery shows that the relay has read the WAL that far.
     outbox.insert_many(10..11).await;
     wait_until("the next event", async || (server.read(0).len() == 10).then_some(())).await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
@@ -169,8 +170,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     topics.create("order", partitions, replicas, &[]).await;
     let name = topics.name("order");
 
-    // Limit the relay to 30 kB/s. The topic's unique name is also its client ID, so that no other
-    // test is affected.
+    // Limit the relay to 30 kB/s. The relay uses the topic's unique name as its client ID, so that
+    // no other test is affected.
     let mut quota = Command::new("java");
     quota.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(kafka_libraries() + "/*");
     quota.args([

@@ -78,6 +78,7 @@ impl Database {
         let suffix = Uuid::new_v4().simple().to_string();
         let name = format!("it_{name_hint}_{}", &suffix[..8]);
         let admin = cluster.connect("postgres").await;
+        // The password is stored with a single hash iteration, which speeds up the many logins.
         let verifier = cheap_scram_verifier(PASSWORD);
         admin.run(&format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{verifier}'")).await;
 
@@ -166,9 +167,10 @@ impl Database {
 
     /// Returns the slot's `confirmed_flush_lsn`, or `None` while there is no slot.
     ///
-    /// The relay may confirm a tagged position, one byte before the real one. This adds that byte
-    /// back, so that tests can compare the result with the end of a commit. WAL records are
-    /// aligned to 8 bytes, so such a position has the remainder 7.
+    /// The relay may confirm a tagged position, usually one byte before the real one. This adds
+    /// that byte back, so that tests can compare the result with the end of a commit. WAL records
+    /// are aligned to 8 bytes, so such a position has the remainder 7. A position that is two bytes
+    /// short is returned unchanged.
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
@@ -178,10 +180,9 @@ impl Database {
         self.sql.value(&query).await.map(|lsn| lsn.parse().unwrap())
     }
 
-    /// Waits until the slot's confirmed position (`CONF` in the timeout message) has reached
-    /// `at_least`.
+    /// Waits until the slot's confirmed position has reached `at_least`.
     pub(crate) async fn wait_confirmed(&self, at_least: Lsn) {
-        wait_while_progressing(&format!("CONF to reach {at_least}"), async || {
+        wait_while_progressing(&format!("the slot to reach {at_least}"), async || {
             match self.confirmed().await {
                 Some(lsn) if lsn >= at_least => Ok(lsn),
                 behind => Err(behind),

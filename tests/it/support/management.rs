@@ -50,10 +50,10 @@ impl Management {
         self.request_or_panic("POST", path, body);
     }
 
-    /// Returns the resource at `path`, or `None` if it does not exist. Panics if the broker is
-    /// unavailable.
+    /// Returns the resource at `path`, or `None` for any status but 200, as when the resource does
+    /// not exist. Panics if the broker is unavailable.
     pub(crate) fn get(self, path: &[&str]) -> Option<Value> {
-        let (code, body) = self.request("GET", path, "").expect("the management API");
+        let (code, body) = self.request("GET", path, "").expect("the management API is down");
         (code == 200).then(|| serde_json::from_str(&body).unwrap())
     }
 

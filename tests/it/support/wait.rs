@@ -1,4 +1,4 @@
-//! Provides the waits of the integration tests, which do not sleep or set deadlines themselves.
+//! Provides the waits of the integration tests, so that no test sleeps or sets a deadline itself.
 //!
 //! A wait repeatedly calls a *probe*, which returns either the awaited result or the progress so
 //! far, such as a number of records. The wait fails once that progress stops changing, and not

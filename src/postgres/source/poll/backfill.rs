@@ -88,7 +88,7 @@ impl Poller {
         });
         let ready =
             ready.filter_map(|table| Some((table, self.plan_for(table).backfill_target()?)));
-        // Prefer the backfill that is already in progress: its key is `false`, which sorts first.
+        // Prefer the backfill that is already in progress. It yields `false`, which sorts first.
         let Some((table, target)) =
             ready.min_by_key(|(table, _)| Some(table.oid) != oid_in_progress)
         else {
@@ -153,8 +153,8 @@ impl Poller {
             tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unprocessed");
         }
 
-        // A column may have been renamed, and on an idle server nothing else would reload the
-        // table's description.
+        // A new error about an undefined column reloads the table's description. The column may
+        // have been renamed, and on an idle server nothing else would cause that reload.
         let known = self.feed.ledger.state.pin_of(table.oid).and_then(|pin| pin.error.as_ref());
         let message = failure.to_string();
         let is_new = known.is_none_or(|(known_message, _)| *known_message != message);
@@ -243,8 +243,8 @@ impl Poller {
             && table.order_column.is_some()
             && next?.phase == BackfillPhase::Ordered
             && pin.selections.iter().all(|it| it.condition != condition);
-        // `scope` applies the condition only to the rows within this target, so that it excludes no
-        // row that is written later.
+        // The last argument, `Selection::scope`, applies the condition only to the rows within this
+        // target, so that it excludes no row that is written later.
         is_due.then(|| Selection::new(table, condition, Some(target.progress.clone())))
     }
 }

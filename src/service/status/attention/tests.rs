@@ -73,6 +73,8 @@ fn random_status(random: &mut StdRng) -> (StatusSnapshot, Vec<String>) {
     let mut status = streaming();
     let mut texts = Vec::new();
     let mut new_text = |random: &mut StdRng| {
+        // The words resemble the punctuation and phrases of a report. The number makes each text
+        // unique.
         let words = ["see above", ": ", "; fix: ", "`a b`", "is blocked", ", ", "ü"];
         let mut word = || words[random.random_range(0..words.len())];
         let text = format!("<{}{}{}>", word(), texts.len(), word());
@@ -101,6 +103,7 @@ fn random_status(random: &mut StdRng) -> (StatusSnapshot, Vec<String>) {
         let reason = failure.error.clone();
         status.relay.last_error = Some(LastError { at: Timestamp::default(), reason });
         let oldest = OldestUnsettledEvent { sink: SINK.to_owned(), ..Default::default() };
+        // "7" is an arbitrary ID for the event that has failed.
         status.relay.blocked_by = Some(oldest.with_failure("7", failure));
     }
     failures.retain(|_| random.random_bool(0.4));
@@ -149,6 +152,7 @@ fn add_obstacle(
     failure
 }
 
+/// Disconnects and blocks the whole sink.
 fn add_outage(status: &mut StatusSnapshot, error: &str, fix: &str) -> ReportedFailure {
     let reason = error.to_owned();
     let fix = Some(fix.to_owned());
@@ -164,11 +168,12 @@ fn add_outage(status: &mut StatusSnapshot, error: &str, fix: &str) -> ReportedFa
 fn assert_stated_once(status: &StatusSnapshot, texts: &[&str]) {
     // `diagnosed` fills in the status's problems and its `attention` list, as the relay does.
     let status = status.clone().diagnosed();
-    // A command renders what it has read as JSON.
+    // A command receives the status as JSON. It renders it here without an earlier status (`None`).
     let received = serde_json::from_value(serde_json::to_value(&status).unwrap()).unwrap();
     let views = [short_status_lines, status_lines].map(|view| {
         Vec::from_iter(view(&received, None).into_iter().map(|line| line.text)).join("\n")
     });
+    // The web UI renders the `attention` list itself, so that list stands for its view.
     let console = serde_json::to_string(&status.attention).unwrap();
     for view in views.iter().chain([&console]) {
         for text in texts {

@@ -14,7 +14,7 @@ use crate::service::status::{
 };
 
 /// Returns a relay with two sinks, of which `billing` is paused and unreachable. Its 90 parked
-/// events nearly fill the table.
+/// events nearly reach the parking limit of 100.
 fn relay_with_paused_sink() -> RelayStatus {
     let obstacle = json!({"sink": "billing", "code": "paused", "events": 90, "parked": 90});
     let status = json!({
@@ -72,6 +72,7 @@ fn the_backlog_of_a_resumed_sink_counts_only_while_that_sink_is_down() {
     // Once the sink works, it is only catching up after the pause, which must not fire an alert.
     relay.sinks[0].blocked.clear();
     assert_eq!(readings_of(&relay).rule_value(M::ParkedEvents), Some(0.0));
+    // The backlog still counts as events that the relay should be delivering.
     assert_eq!(unpaused_events(&relay), 90);
 }
 
@@ -89,6 +90,7 @@ fn pausing_every_sink_silences_delays_but_not_wal_or_halts() {
     let mut read_at = |second, relay: &RelayStatus| {
         let now = Moment { instant: begin.instant + Duration::from_secs(second), ..begin };
         let is_active = true;
+        // The empty list says that no delivery has failed.
         history.take_readings(relay.clone(), SlotReport::default(), is_active, Vec::new(), now)
     };
     read_at(0, &relay);
@@ -99,12 +101,14 @@ fn pausing_every_sink_silences_delays_but_not_wal_or_halts() {
     assert_eq!(readings.rule_value(M::SlotConfirmedLagBytes), Some(500.0));
     assert_eq!(readings.rule_value(M::Halted), Some(1.0));
 
-    // After the pause, the relay has a minute to advance.
+    // After the pause, the relay has a minute to advance. Then the whole time without a
+    // confirmation counts, including the pause.
     relay.paused.clear();
     assert_eq!(read_at(901, &relay).rule_value(M::SecondsSinceConfirm), Some(0.0));
     assert_eq!(read_at(961, &relay).rule_value(M::SecondsSinceConfirm), Some(961.0));
 }
 
+/// `IndefinitePauseSeconds` reveals a pause that an operator has forgotten to end.
 #[test]
 fn only_a_pause_without_an_expiry_can_be_forgotten() {
     let mut readings = readings_of(&relay_with_paused_sink());

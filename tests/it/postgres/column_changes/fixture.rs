@@ -81,6 +81,7 @@ pub(super) struct Fixture {
     scheduled: Option<Value>,
     printed_by_stopped_relays: Vec<Value>,
     last_id: u32,
+    /// Whether [`PARKED_KEY`] has an event that matches no route, so that its later events wait.
     has_parked_key: bool,
     has_other_tenant: bool,
 }
@@ -90,6 +91,7 @@ impl Fixture {
     /// Creates the table `outbox` and the settings, both of which a test may change before it calls
     /// [`Self::start`].
     pub(super) async fn new(server: Server, mode: Mode, timing: Timing) -> Self {
+        // This shows in the output of a failed test which variant was running.
         eprintln!("{server:?}, {mode:?}, {timing:?}");
         let database = Database::create(server, "columns").await;
         let sql = database.connect().await;
@@ -278,6 +280,7 @@ impl Fixture {
         }
     }
 
+    /// Replaces every occurrence of `old` in the JSON text of the configuration.
     pub(super) fn replace_in_settings(&mut self, old: &str, new: &str) {
         let file: Value = serde_json::from_str(&self.settings.text().replace(old, new)).unwrap();
         self.settings = Settings::from(file).with_short_waits();
@@ -448,6 +451,8 @@ impl Fixture {
         .await;
     }
 
+    /// Returns the records that all relays have printed so far. `Deliveries::live` has those that
+    /// no resend has sent, whatever their key.
     fn deliveries(&self) -> Deliveries {
         let mut printed = self.printed_by_stopped_relays.clone();
         if let Some(relay) = &self.relay {

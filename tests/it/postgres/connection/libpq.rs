@@ -184,9 +184,11 @@ async fn encryption_is_negotiated_as_in_psql() {
     // The relay does not support GSSAPI encryption, and ignores this variable.
     fixture.expect_psql_and_relay(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
     fixture.expect_verdict_with_env(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
+    // Without a CA file, both clients ignore a CRL that comes from the environment.
     fixture
         .expect_verdict_with_env(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted)
         .await;
+    // Under the default mode, `prefer`, the relay only warns about a missing CA file.
     fixture.expect_verdict("sslrootcert=$/missing", Encrypted).await;
 
     fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.3").await;
@@ -223,7 +225,7 @@ async fn authentication_options_work_as_in_psql() {
         }
     }
 
-    // This ends in the home directory. Each case below appends the name of a key file.
+    // The final `$` is the home directory, to which the cases below append the name of a key file.
     let certified = "user=certified&sslcert=$/client.pem&sslkey=$";
     for (parameters, verdict) in [
         ("require_auth=none,!md5", Refused),

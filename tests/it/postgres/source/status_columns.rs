@@ -91,7 +91,7 @@ async fn a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event(serv
 
     sql.run(&format!("REVOKE UPDATE (processed_at) ON outbox FROM {}", database.name())).await;
     let checked = Relay::command(&settings, "check", &[]);
-    assert!(checked.status.success(), "a warning, no error: {checked:?}");
+    assert!(checked.status.success(), "`check` failed instead of warning: {checked:?}");
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "a", /* event number */ 1).await;
     let line = relay.wait_for_log(&["WARN", "public.outbox", "GRANT UPDATE"]).await;

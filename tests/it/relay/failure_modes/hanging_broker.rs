@@ -75,7 +75,7 @@ impl Fixture {
                 let confirmed = database.confirmed().await.unwrap();
                 assert!(
                     confirmed < first_commit_end,
-                    "{confirmed} was confirmed, the first event ends at {first_commit_end}"
+                    "{confirmed} was confirmed, but the first commit ends at {first_commit_end}"
                 );
             })
             .await;
@@ -102,7 +102,7 @@ impl Fixture {
         assert_eq!(distinct.len(), BACKLOG_ROWS);
 
         let peak = self.relay.peak_memory();
-        assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+        assert!(peak < MAX_MEMORY_BYTES, "memory use peaked at {} MiB", peak / 1024 / 1024);
     }
 }
 

@@ -67,7 +67,7 @@ impl Fixture {
 
     fn assert_memory_bounded(relay: &Relay) {
         let peak = relay.peak_memory();
-        assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+        assert!(peak < MAX_MEMORY_BYTES, "memory use peaked at {} MiB", peak / 1024 / 1024);
     }
 }
 

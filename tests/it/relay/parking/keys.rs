@@ -107,7 +107,7 @@ async fn a_parked_key_stays_in_order_while_new_events_arrive(server: Server) {
 
     fixture.assert_delivered("order", 0..=last);
     let peak = relay.peak_memory();
-    assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+    assert!(peak < MAX_MEMORY_BYTES, "memory use peaked at {} MiB", peak / 1024 / 1024);
     fixture.wait_all_confirmed().await;
     fixture.database.wait_parked([]).await;
 }

@@ -72,7 +72,7 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
     // unconfirmed.
     let end = fixture.database.commit_end_lsns().await[0];
     let confirmed = fixture.database.confirmed().await;
-    assert!(confirmed.is_none_or(|lsn| lsn < end), "confirmed what is nowhere");
+    assert!(confirmed.is_none_or(|lsn| lsn < end), "the unparked refunds were confirmed");
 
     fixture.database.sql().run("DROP TRIGGER full_disk ON pgoutbox.parked").await;
     fixture.wait_all_confirmed().await;

@@ -37,7 +37,7 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
 
         let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
         let messages = reader.read_count(count).await;
-        assert_eq!(messages.len(), count, "no copies");
+        assert_eq!(messages.len(), count, "the queue has duplicates");
         for (key, numbers) in numbers_by_key(messages, 50) {
             // With 50 keys, a key has the events `key`, `key + 50`, `key + 100` and so on.
             let expected: Vec<u64> = (0..count as u64 / 50).map(|step| step * 50 + key).collect();
@@ -157,6 +157,7 @@ async fn returns_are_matched_to_their_events_among_many_in_flight(version: Rabbi
         // One in every `one_in` events is unroutable. The arbitrary prime 7919 and `run` only vary
         // which events those are.
         let is_unroutable = |number: u64| (number * 7919 + run as u64).is_multiple_of(one_in);
+        // No queue is ever bound to `nowhere`, so its events settle only if they are not retried.
         driver.retries_returned = false;
         let count = small_unless_soak(2000, 8000);
         driver.push((0..count).map(|number| {
@@ -172,7 +173,7 @@ async fn returns_are_matched_to_their_events_among_many_in_flight(version: Rabbi
         let wrongly_returned = driver.returned.iter().find(|returned| !is_unroutable(returned.id));
         assert!(wrongly_returned.is_none(), "{wrongly_returned:?}");
         let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
-        assert_eq!(reader.read_to_end().await.len(), routable, "no copies");
+        assert_eq!(reader.read_to_end().await.len(), routable, "lost or duplicate messages");
         driver.stop().await;
     }
 }
@@ -218,7 +219,7 @@ async fn a_message_is_nacked_if_one_of_its_queues_is_full(version: RabbitVersion
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..4).map(|number| numbered_event("key", number, 1)));
     driver.run_until("nacks", |driver| driver.returned_count("nack") >= 3).await;
-    assert!(driver.acked.len() <= 2, "one fits, and perhaps one more");
+    assert!(driver.acked.len() <= 2, "more than one event beyond the queue's limit was acked");
 
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
     driver.run_until_settled().await;
