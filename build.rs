@@ -3,7 +3,7 @@
 //!
 //! The script inserts our lines into a copy of one of librdkafka's files, and compiles that copy.
 //! The linker then finds all of the file's symbols in our archive, so it never takes the original
-//! from librdkafka's.
+//! from librdkafka's archive.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ const INSERTIONS: [(usize, &str); 11] = [
         "static void merge_fail_sent(rd_kafka_broker_t *, rd_kafka_bufq_t *, rd_kafka_resp_err_t);",
     ),
     (770, "merge_fail_sent(rkb, &tmpq_waitresp, err);"),
+    // The body of the patch, which the insertions below call.
     (2839, r#"#include "merge_requests.c""#),
     // In `rd_kafka_send`, before it writes the request at the head of the output queue.
     (2854, "rkbuf = merge_queued_parts(rkb, rkbuf);"),
@@ -65,6 +66,8 @@ fn main() -> io::Result<()> {
 
     let output = PathBuf::from(env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?);
     fs::write(output.join("patched_broker.c"), with_insertions(&original))?;
+    // The Makefile reaches its inputs through these links, so that no path of the build machine
+    // gets into the binary.
     replace_link(&output.join("librdkafka"), &librdkafka)?;
     replace_link(&output.join("patch"), &fs::canonicalize(PATCH_FOLDER)?)?;
     // The variables of an outer `make`, as in `make CPPFLAGS=… install`, would override those of

@@ -194,8 +194,8 @@ impl ResendStore for ResendJobs {
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
-        // Either all jobs are stored, or none is and the result names the shard that rejects its
-        // job.
+        // `submit_all` stores either all jobs or none. In the latter case, it returns the slot of
+        // the shard whose job could not be stored.
         let rejecting_slot = resend::submit_all(&self.session, jobs).await?;
         match rejecting_slot {
             Some(slot) => Err(explain_rejected_job(&self.session, slot).await?),
@@ -353,9 +353,9 @@ async fn count_table(
         }
     }
 
-    // The rows are counted in groups, by the columns that determine their destination. Also
-    // grouping by key returns a row for every key, so it is done only if some keys may be
-    // omitted.
+    // The rows are counted in groups, by the columns that determine their destination. Adding the
+    // key's columns makes the query return a row for every key, so they are added only if some keys
+    // may be omitted.
     let mut group_by = router.destination_inputs(shape);
     if has_parked_keys {
         group_by.extend(router.key_columns(shape).parts);

@@ -745,7 +745,8 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
 
 #[test]
 fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
-    // Returns the WAL reader's pause, the sink's batching delay and the Kafka client's linger.
+    // Returns the WAL reader's pause (the setting `gather`), the sink's batching delay and the
+    // Kafka client's linger.
     let delays_in_micros = |max_delay: &str, gather: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s, gather: {gather}}}}}\n\

@@ -66,7 +66,8 @@ impl Timestamp {
 impl From<SystemTime> for Timestamp {
     fn from(time: SystemTime) -> Self {
         // Some sinks read the clock for every event, so this avoids the calendar arithmetic of
-        // `OffsetDateTime`. That type would also panic on PostgreSQL's infinite times.
+        // `OffsetDateTime`. That type would also panic on a time beyond its range, such as a
+        // `SystemTime` that was read from PostgreSQL's `infinity`.
         let saturate = |micros: u128| i64::try_from(micros).unwrap_or(i64::MAX);
         match time.duration_since(UNIX_EPOCH) {
             Ok(after_epoch) => Self(saturate(after_epoch.as_micros())),

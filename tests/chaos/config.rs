@@ -95,7 +95,7 @@ impl Walk<'_> {
         // settings are used only in walks without an earlier release, which is exactly when
         // `has_schedule` is true.
         if self.has_schedule() {
-            // A logical message has no such column.
+            // A logical message has no column `trace`.
             route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});
             alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
         }
@@ -116,7 +116,7 @@ impl Walk<'_> {
     }
 
     /// Returns a list of `route` and two variants of it: one validates events against a JSON
-    /// Schema, and one encodes them with the registry's Avro schema.
+    /// Schema and encodes them as Avro strings, and one encodes them with the registry's schema.
     fn with_schema_routes(&self, route: Value) -> Value {
         if self.options.old_binary.is_some() {
             return json!([route]);

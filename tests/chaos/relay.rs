@@ -97,8 +97,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Returns the exposure of a source that weakens the guarantees most. `Exposure::Gap` always
-    /// applies to a polling relay, which has no slot.
+    /// Of the exposures that apply to `source`, returns the one that weakens the guarantees most.
+    /// `Exposure::Gap` always applies to a polling relay, which has no slot.
     pub fn exposure(&self, source: Source) -> Option<Exposure> {
         let table = source.and_then(|table| self.table_exposures.get(&table).copied());
         let polling = self.polls.then_some(Exposure::Gap);
@@ -209,6 +209,7 @@ impl Instance {
     }
 }
 
+/// The exit code of a pgoutbox command, and what it has printed.
 pub struct Output {
     /// `None` if the command was killed.
     pub code: Option<i32>,
@@ -232,7 +233,8 @@ fn write_config_file(binary: &Binary, config: &Value, port: u16, process: usize)
 }
 
 impl Walk<'_> {
-    /// Starts pgoutbox with `args`, of which the first is the subcommand.
+    /// Starts pgoutbox with `args`, of which the first is the subcommand, and with `port` as its
+    /// HTTP base port. The result has the shard index 0, which the caller replaces if necessary.
     fn spawn(&mut self, relay: usize, args: &[&str], config: Value, port: u16) -> Result<Instance> {
         self.processes_started += 1;
         let name = format!("{:03}-r{relay}-{}", self.processes_started, args[0]);
@@ -248,6 +250,7 @@ impl Walk<'_> {
         command.envs(DUMMY_AWS_ENVIRONMENT);
         command.env("PGPASSFILE", self.log_dir.join("pgpass"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.span_collector.url);
+        // Export the spans every 200 ms.
         command.env("OTEL_BSP_SCHEDULE_DELAY", "200");
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
@@ -321,7 +324,7 @@ impl Walk<'_> {
     /// shard, which is usually the streaming one.
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
         // This is the first of `MAX_SHARDS` consecutive free ports. It is the base port for shards
-        // without a streaming instance.
+        // without an instance to contact.
         let unused_port = free_ports(MAX_SHARDS);
         let mut ports = Vec::new();
         let mut urls = Vec::new();

@@ -11,7 +11,7 @@ use crate::actions::Kind::Valid;
 use crate::regressions::replay;
 
 /// Returns actions that deliver one event, which must be sent immediately, and read another after
-/// `pause_ms`.
+/// `pause_ms`. Even a backlog's event is sent immediately if nothing was sent just before it.
 fn deliver_one_and_read_next(broker: Broker, pause_ms: u64) -> Vec<Action> {
     let topic = if broker == Kafka { 0 } else { 2 };
     let insert = Insert(0, topic, Valid);

@@ -12,6 +12,7 @@ pub struct Routing {
     /// The ordering key is the aggregate ID without the aggregate type.
     pub has_short_key: bool,
     are_sinks_renamed: bool,
+    /// The setting `former_columns` is present, which ends the column holds.
     has_former_columns: bool,
     /// For each topic, whether its route leads to the other broker than at first.
     is_moved: [bool; TOPIC_COUNT],

@@ -33,8 +33,8 @@ impl Guess {
     /// payload.
     pub fn of(table: &FoundOutbox) -> Option<Self> {
         let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
-        // A role gets the framework's column if there is one. Otherwise, a default name is
-        // preferred to another usual name.
+        // A role gets the framework's column if there is one. Otherwise, a name from
+        // `Role::default_columns` is preferred to one from `usual_column_names`.
         let column = |role: Role| {
             let framework_roles = framework.map(|framework| framework.roles).unwrap_or_default();
             let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {

@@ -17,6 +17,7 @@ const PREFIX: &str = "sink.rabbitmq.";
 struct Uri<'a> {
     is_tls: bool,
     username: Option<String>,
+    /// This is not percent-decoded, because a literal password is never copied to the result.
     password: Option<&'a str>,
     host: Option<&'a str>,
     port: Option<&'a str>,

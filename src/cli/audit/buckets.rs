@@ -1,7 +1,7 @@
 //! Implements `pgoutbox audit` for Cassandra, where it finds the rows that the relay never reads.
 //!
-//! A row is *unread* if it is in another bucket than the
-//! configuration expects, or if its offset is not a time UUID.
+//! A row is *unread* if it is in another bucket than the configuration expects, or if its offset is
+//! not a time UUID.
 
 use super::{AuditArgs, MAX_PRINTED_ENTRIES};
 use crate::admin::cassandra::GroupAudit;
@@ -37,6 +37,7 @@ impl AuditArgs {
             Screen::scrolling().show(&[line]).map_err(output_failure)?;
         }
 
+        // With `self.only`, a resend omits the later events of the rows' keys.
         let no_id_filter = Vec::new();
         let resend = ResendArgs::for_audit(no_id_filter, self.only, self.url.clone());
         // The size of one request is limited, so it can take several resends to cover all rows.

@@ -91,8 +91,8 @@ impl BlockedKeys {
     }
 }
 
-/// Returns the event's error code. The placeholders stand for a rejection without a code, and for
-/// an event that was parked without a delivery attempt of its own.
+/// Returns the event's error code. A rejection without a code gives `(rejected)`, and an event that
+/// was parked without a delivery attempt of its own gives `(waiting)`.
 fn cause_label(event: &ParkedEventSummary) -> &str {
     event.code.as_deref().unwrap_or(if event.reason.is_some() { "(rejected)" } else { "(waiting)" })
 }

@@ -32,6 +32,7 @@ pub(super) enum Lookup {
     CreationFailed(Failure),
 }
 
+/// One partition's leader, and how many replicas it has in total and in sync.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replicas {
     pub(super) partition: i32,
@@ -179,8 +180,8 @@ impl Admin {
         found.ok().and_then(|mut found| found.pop()).unwrap_or_default()
     }
 
-    /// Whether a broker in `metadata` has `auto.create.topics.enable` set. Returns `false` if it
-    /// does not answer, or if the ACL `DescribeConfigs` on the cluster is missing.
+    /// Whether the first broker in `metadata` has `auto.create.topics.enable` set. Returns `false`
+    /// if it does not answer, or if the ACL `DescribeConfigs` on the cluster is missing.
     pub(super) fn creates_topics(&self, metadata: &Metadata) -> bool {
         let settings = self.broker_settings(metadata);
         settings.get("auto.create.topics.enable").is_some_and(|value| value == "true")

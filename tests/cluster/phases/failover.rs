@@ -2,7 +2,7 @@
 //! relays deliver events.
 //!
 //! Each scenario leaves a healthy cluster for the next. A member has at most one extra PostgreSQL
-//! setting, which `None` removes.
+//! setting: `set_extra_setting` replaces it, or removes it if the argument is `None`.
 
 use std::time::Duration;
 
@@ -144,8 +144,8 @@ fn switch_over(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()
 }
 
-/// Starts watching for the standby's promotion, at which the writer moves to that server. Returns
-/// the index of the current primary, and a handle for [`wait_for_promotion`].
+/// Starts watching for the standby's promotion, at which the write load moves to that server.
+/// Returns the index of the current primary, and a handle for [`wait_for_promotion`].
 pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     (
         deployment.cluster.primary,

@@ -52,6 +52,7 @@ async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
     assert!(can_connect(&with_tls(&new)) && !can_connect(&with_tls(&old)));
 
     // With `ca_file`, a command trusts that CA, even though its settings name the old certificate.
+    // `run_command_line` asserts that the command succeeds.
     let trusting_new_ca = with_tls(&old).with("http.tls.ca_file", json!(new.ca_certificate()));
     Relay::run_command_line(
         &trusting_new_ca,

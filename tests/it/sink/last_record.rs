@@ -9,8 +9,8 @@
 //! holds the stored state, despite its name.
 //!
 //! `assert_exit_and_output` takes the expected exit code, a `pgoutbox` command line and a text that
-//! it must print, where `""` accepts any output. Commands print the key as `order/a`. `resend`
-//! without flags waits for the current resend.
+//! it must print, where `""` accepts any output. Commands print the key as `order/a`. The command
+//! `pgoutbox resend` without flags waits for the current resend.
 //!
 //! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`,
 //! and across an upgrade of pgoutbox or a `rollback` to an earlier release.
@@ -194,6 +194,7 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
         locker.run(LOCK_FIRST_ROW).await;
 
         let mut relay = fixture.start_relay();
+        // Row 3 has the key `b`, so the lock does not keep it from being marked.
         fixture
             .wait_for_row("SELECT 1 FROM outbox WHERE seq = 3 AND processed_at IS NOT NULL")
             .await;
@@ -225,8 +226,8 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
 
     // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. The relay normally
     // leaves a key's rows unmarked while an earlier one is locked, but does so for at most
-    // 1,000 rows. These 1,001 exceed that limit, so the relay marks all but the locked row and
-    // the newest row of each destination.
+    // 1,000 rows. This key's 1,001 rows exceed that limit, so the relay marks all but the locked
+    // row and the newest row of each destination.
     fixture.insert_events(1..=3).await;
     let locker = fixture.outbox.database.connect().await;
     locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, path)
@@ -380,9 +381,10 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
         )
         .await;
     let sent = fixture.server.requests();
+    // Wait 3 s, in which a relay that kept sending would make about six more requests.
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE held_by IS NOT NULL AND held_until < now() - interval '3 s'").await;
     assert!(fixture.server.requests() <= sent + 1, "{}", relay.log());
-    relay.wait_status("the pause", |it| it["state"] != "streaming").await;
+    relay.wait_status("the end of streaming", |it| it["state"] != "streaming").await;
 
     proxy.resume();
     assert_eq!(fixture.delivery_history().await.last(), Some(&40));
@@ -412,6 +414,7 @@ async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot()
         )
         .await;
     let sent = fixture.server.requests();
+    // Wait 2 s, in which a relay that kept sending would make about four more requests.
     fixture.outbox.database.sql().run("SELECT pg_sleep(2)").await;
     assert!(fixture.server.requests() <= sent + 1, "{}", relay.log());
 }
@@ -427,7 +430,8 @@ async fn a_dead_letter_is_parked_alone_and_stays_a_dead_letter_after_a_restart()
     assert!(run_parked_ok(&fixture.outbox.settings, &["list"]).contains("/dead"));
     relay.terminate().await;
 
-    // The route would now accept event 1, but it must not follow event 2 there.
+    // The webhook would now accept event 1 at `/events`, but event 2 has already arrived there, so
+    // event 1 must still go to `/dead`.
     fixture.respond_by_event_number(|_| 204);
     let _relay = fixture.start_relay();
     fixture.outbox.wait_settled_with_parked([]).await;
@@ -485,7 +489,7 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
 
     // The webhook rejects 121 events, and is unavailable for their dead letters. The lock keeps the
     // relay from parking those, so they fill the window of 50 until the relay logs an outage.
-    // Event 1, which follows them, must still arrive afterwards.
+    // The last of them has the key `a`. Event 1, which follows it, must still arrive afterwards.
     let locker = fixture.outbox.database.connect().await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
     fixture.outbox.insert_many(FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 120).await;
@@ -546,6 +550,8 @@ async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_unique_k
     )
     .await;
     fixture.insert_events(1..=2).await;
+    // The update locks row 1, so the relay cannot mark it yet. The commit then replaces the row
+    // with a new version, which must not count as a new event.
     let updater = fixture.outbox.database.connect().await;
     updater.run("BEGIN; UPDATE outbox SET type = type WHERE seq = 1").await;
     let _relay = fixture.start_relay();
@@ -565,6 +571,8 @@ async fn a_duplicate_row_with_another_payload_is_not_marked_with_its_original() 
     let _relay = fixture.start_relay();
     fixture.wait_for_delivery(1).await;
 
+    // Add a copy of the delivered, unmarked row that differs only in its payload, and release the
+    // lock. The copy is event 2.
     locker
         .run(
             r#"CREATE TEMP TABLE new AS TABLE outbox; UPDATE new SET payload = '{"n": 2}';

@@ -73,6 +73,7 @@ impl PrivateCassandra {
 
         let mut command = server_command("bash");
         let number = self.number;
+        // `cassandra-node` becomes the script's `$0`, and its arguments follow.
         command.args(["-c", NODE_SCRIPT, "cassandra-node"]).arg(self.dir.path());
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])

@@ -59,6 +59,7 @@ impl Rabbit {
         let api = node.management;
         api.put(&["vhosts", &this.name], &json!({}));
         api.put(&["users", &this.name], &json!({"password": PASSWORD, "tags": ""}));
+        // `guest` is the administrator, as whom the test's consumers log in.
         api.put(
             &["permissions", &this.name, "guest"],
             &json!({"configure": ".*", "write": ".*", "read": ".*"}),

@@ -54,8 +54,8 @@ fn a_table_that_leaves_the_publication_is_pinned() {
 }
 
 /// The first row is deleted, so only the slot can deliver it, which happens after the newer row of
-/// the gap was backfilled. Unless the backfill is repeated, the key ends on the older row (rule
-/// 16).
+/// the gap was backfilled. The sabotage does not repeat the backfill, so the key ends on the older
+/// row (rule 16).
 #[test]
 fn a_streamed_row_from_before_a_gap_repeats_the_backfill() {
     assert_caught(
@@ -298,9 +298,9 @@ fn a_failover_exempts_the_unprocessed_rows_from_the_audit() {
     );
 }
 
-/// The relay notices a filtered row only through PostgreSQL's count of inserts. If it reads that
-/// count after the snapshot, the count can include a row that the snapshot lacks, and nothing later
-/// prompts the relay to record that row as processed.
+/// The relay notices a filtered row only through PostgreSQL's count of inserts. The sabotage reads
+/// that count after the snapshot, so the count can include a row that the snapshot lacks, and
+/// nothing later prompts the relay to record that row as processed.
 #[test]
 fn the_statistics_are_read_before_the_snapshot() {
     assert_caught(
@@ -337,8 +337,8 @@ fn rows_wait_behind_a_gap_while_a_column_is_missing() {
     assert_caught(Fault::StreamPastBlockedGap, Order, &[&GAP, &[RenameColumn(Orders), Run]]);
 }
 
-/// A *drain* delivers what the slot still holds before a switch to polling. The sabotage lets those
-/// rows overtake the gap.
+/// Before a switch to polling, the relay drains the slot: it delivers the rows that the slot still
+/// holds. The sabotage lets those rows overtake the gap.
 #[test]
 fn rows_wait_behind_a_gap_during_a_drain() {
     assert_caught(

@@ -40,7 +40,7 @@ impl WantedReceipt {
         let is_exact = self.created.is_some() && key == self.key;
         // Transaction IDs wrap around, so they are compared modulo 2^32.
         let is_written_after = |xid: u32| xmin.wrapping_sub(xid).cast_signed() > 0;
-        // Unlike `==`, `matches` accepts an unknown creation time on either side.
+        // Unlike `==`, `ReceiptKey::matches` accepts an unknown creation time on either side.
         is_exact || (key.matches(self.key) && self.not_before.is_none_or(is_written_after))
     }
 
@@ -131,7 +131,8 @@ async fn next_candidate(
     // `width_bucket(x, times)` counts the times that are <= x, with a binary search. If all times
     // are first shifted by 1 µs, it counts those that are < x. Some time is within the batch's
     // range if more are <= `newest_created` than are < `oldest_created`. This rules out most
-    // batches cheaply, however many events are wanted.
+    // batches cheaply, however many events are wanted. `IS NOT FALSE` keeps a batch whose range is
+    // unknown.
     let spans_a_time = if created.is_some() {
         let count_times_up_to = |column: &str, shift_micros: i64| {
             let bounds: Vec<_> = times

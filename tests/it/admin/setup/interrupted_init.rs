@@ -60,6 +60,7 @@ impl Interrupted {
         this
     }
 
+    /// Waits until `rows`, a table with an optional `WHERE` clause, has the row count `expected`.
     async fn wait_for_rows(&self, rows: &str, expected: &str) {
         let count = format!("SELECT count(*) FROM {rows}");
         wait_until(&format!("{expected} from {count}"), async || {
@@ -82,6 +83,7 @@ impl Interrupted {
         self.assert_drop_leaves_slots("0").await;
     }
 
+    /// Runs `drop`, and asserts that `expected` is the number of slots that remain.
     async fn assert_drop_leaves_slots(&self, expected: &str) {
         let url = self.database.admin_url();
         let output = run_command(&self.settings, "drop", &["--url", &url]).await;
@@ -131,6 +133,8 @@ async fn a_slot_that_another_client_has_created_or_read_since_is_adopted(server:
                         SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')";
     for other_client in [read, create_again] {
         let interrupted = Interrupted::with_finished_slot(server).await;
+        // The insert advances the WAL, so the other client leaves the slot at a later position
+        // than the one at which `init` created it.
         interrupted.database.insert("order", "a", 1).await;
         interrupted.database.sql().run(other_client).await;
 

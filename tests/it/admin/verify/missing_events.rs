@@ -73,6 +73,7 @@ async fn a_recreated_earlier_topic_has_lost_its_events(server: Server) {
 
     let (report, _) = history.assert_missing_count(&history.route_to("new"), 3).await;
     assert_eq!(missing_causes(&report), json!({"lost_from_earlier_topic": 3}));
+    // Event 4 is found in the old topic.
     assert_eq!(report["elsewhere"]["found"], 1);
 }
 
@@ -122,6 +123,7 @@ async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
     let history = History::new(server, &["order", "rebuild"]).await;
     let settings = history.route_to("order");
     history.init(&settings);
+    // Event 1 is lost without a receipt. Events 2 and 3 get receipts, and are lost with the topic.
     history.write("order", 1..=1).await;
     history.lose_pending().await;
     history.write_and_relay(&settings, 2..=3).await;
@@ -155,7 +157,7 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     assert_eq!(report["records"], 8);
     assert_eq!(report["elsewhere"]["found"], 3);
 
-    // A resend of an event that is not missing is reported as a replay.
+    // Event 1 is no longer missing, so another resend of it is reported as a replay.
     let replay = format!("pgoutbox resend --id {}", history.database.event_id(1).await);
     history.resend(&new, &[replay]).await;
     let (_, text) = history.assert_verify_passes(&new).await;
@@ -170,7 +172,7 @@ async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let settings = Settings::new(&history.database, &history.topics);
     history.init(&settings);
     // The 60 payments up to event 70 are lost with their topic. The orders between them and the
-    // later payment are not.
+    // later payment are not. `write_and_relay` adds an order, and delivers all pending events.
     history.write("payment", 1..=30).await;
     history.write("order", 31..=40).await;
     history.write("payment", 41..=70).await;

@@ -3,7 +3,8 @@
 //!
 //! A value above `max_event_size`, which is 1 KiB here, is `Value::Omitted` with its length, and
 //! stays in its outbox row. The fixture's configuration has the table `public.outbox` and the
-//! message prefix `note`. The LSN 7 and the error code 29 are arbitrary.
+//! message prefix `note`, for which `Fixture::row` takes an empty schema. `Fixture::park` returns
+//! the places of the events that it could not store. The LSN 7 and the error code 29 are arbitrary.
 
 use pgoutbox::internals::outbox::{RoleSource, Value};
 
@@ -35,7 +36,8 @@ async fn values_round_trip_byte_for_byte(server: Server) {
         let event = fixture.row("", "note", &["payload", "\u{20ac}", "n", "id"], values);
         // An ordering key has one value for each of its columns, where `None` is NULL.
         let key = vec![None, Some("\u{20ac}\\".into()), Some(b"\xff\0"[..].into())];
-        let mut given = parked_event(place_at(7, 0), event, "\u{20ac}", Some(key));
+        let event_id = "\u{20ac}";
+        let mut given = parked_event(place_at(7, 0), event, event_id, Some(key));
         given.refusal = Some(rejection_with_code("29"));
         fixture.park(std::slice::from_ref(&given)).await;
 
@@ -59,8 +61,9 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
         parked_event(place_at(7, 0), event, id, None)
     };
 
-    // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and
-    // two quotes, or 102 bytes. The second event omits no value, so it is stored anyway.
+    // The first event omits a payload of 102 bytes (100 characters and two quotes), which is small
+    // enough to be loaded later. The event cannot be parked while its outbox row is missing. The
+    // second event omits no value, so it is stored anyway.
     assert_eq!(
         fixture.park(&[event(102), fixture.event(place_at(7, 1), None)]).await,
         [place_at(7, 0)]
@@ -108,6 +111,7 @@ async fn a_table_that_is_no_longer_configured_has_no_roles(server: Server) {
     let (events, _) =
         fixture.load_pages(&[place_at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
     let shape = &events[0].event.shape;
+    // The event keeps the five columns that `Fixture::event` gave it.
     assert_eq!((&*shape.table, shape.columns.len()), ("former", 5));
     assert!(shape.roles.iter().all(|role| *role == RoleSource::Missing));
 }

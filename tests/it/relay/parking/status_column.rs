@@ -27,8 +27,8 @@ async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
     fixture.topics.configure("order", &[]).await;
     fixture.assert_delivered("order", [3, 4, 5, 1, 2]);
     fixture.database.wait_parked([]).await;
-    // After one more event, no row may remain unmarked, including those of the formerly parked
-    // events.
+    // One more event wakes the task that marks rows. No row may then remain unmarked, including
+    // those of the formerly parked events.
     fixture.write_events("order", "b", 6..=6).await;
     wait_unmarked(&fixture, "").await;
 }

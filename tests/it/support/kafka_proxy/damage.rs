@@ -12,19 +12,19 @@ use super::produce::{ProduceResponse, TopicPartition};
 /// What the client gets in place of the withheld batch's entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ResponseDamage {
-    /// It gets nothing.
+    /// Nothing.
     MissingEntry,
-    /// It gets a second copy of another batch's entry.
+    /// A second copy of another batch's entry.
     RepeatedEntry,
-    /// It gets a success for a partition of the same topic that is not in the request.
+    /// A success for a partition of the same topic that is not in the request.
     UnknownPartition,
-    /// It gets a success for the same partition index in a topic that is not in the request.
+    /// A success for the same partition index in a topic that is not in the request.
     UnknownTopic,
-    /// It gets a success, but the response ends in the middle of that entry.
+    /// A success, but the response ends in the middle of that entry.
     CutShort,
-    /// It gets a retriable error, and all entries are in reverse order. Such a response is valid.
+    /// A retriable error, and all entries are in reverse order. Such a response is valid.
     Reversed,
-    /// It gets no response at all, and the connection closes.
+    /// No response at all, and the connection closes.
     ClosedConnection,
 }
 

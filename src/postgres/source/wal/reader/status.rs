@@ -51,8 +51,8 @@ impl Reader {
         let now = Now::read();
         // This is when the reader last knew that it holds the slot.
         let alive_at = *self.channels.link.alive_at.lock();
-        // This method runs several times a second, so a longer interval means that the process was
-        // suspended.
+        // This method runs several times a second, so an interval of `MAX_READER_PAUSE` means that
+        // the process was suspended.
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
             if !timeout.is_zero() && now.has_reached(at + timeout / 2) {

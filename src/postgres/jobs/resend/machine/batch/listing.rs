@@ -11,8 +11,9 @@ use super::super::range::JobRange;
 use super::KeyBatch;
 
 impl KeyBatch {
-    /// Builds the batch. `rows` are sorted by key and place. Unless `has_all_rows` is set, the
-    /// listing was cut off at its size limit. `parked` has the ordering keys with parked events.
+    /// Builds the batch from `keys` and their listed `rows`, which are sorted by key and place.
+    /// Unless `has_all_rows` is set, the listing was cut off at its size limit. `parked` has the
+    /// hashes of the ordering keys with parked events.
     pub fn new(
         mut keys: Vec<ResendKey>,
         mut rows: Vec<ResendRow>,
@@ -62,8 +63,8 @@ impl KeyBatch {
             let replay = if is_left_out {
                 KeyReplay::left_out(key, scope)
             } else if may_be_rewound {
-                // If the cursor is within this key, the replay starts with the events that went
-                // undelivered before the cursor.
+                // If the cursor is within this key, the replay takes over the record of which
+                // events before the cursor were not delivered.
                 let missing =
                     if scope.has_earlier_rows { range.missing_before_cursor() } else { &[] };
                 KeyReplay::new(key, key_rows, scope, Completeness::resumed(missing))
