@@ -1,4 +1,5 @@
-//! Fuzzes the reader of PostgreSQL's replication stream, which must not panic on malformed or oversized messages.
+//! Fuzzes the reader of PostgreSQL's replication stream, which must not panic on malformed or
+//! oversized messages.
 
 #![no_main]
 

@@ -96,6 +96,8 @@ impl ReplacedKey {
         }
     }
 
+    /// Returns the hold that applies if the row has a value in the old column that the new column
+    /// lacks. Any other row needs none.
     #[cold]
     fn hold_for(&self, tuple: &Tuple) -> Option<&ColumnHold> {
         self.uncopied_value(tuple)?;

@@ -449,6 +449,7 @@ fn the_default_ordering_key_depends_on_the_aggregate_type_and_id() {
     assert_eq!(first, key("order", "7", "b"));
     assert_ne!(first, key("order", "8", "a"));
     assert_ne!(first, key("payment", "7", "a"));
+    // The boundary between the parts counts, and not only their concatenation.
     assert_ne!(key("a", "bc", ""), key("ab", "c", ""));
 
     // Another router computes the same hash, as one in another process would.
@@ -618,8 +619,9 @@ proptest! {
         let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
         let with_type = |(name, is_bytea)| (name, if is_bytea { BYTEA } else { TEXT });
         let columns: Vec<_> = names.into_iter().zip(is_bytea).map(with_type).collect();
-        // The row may have more or fewer values than the shape has columns. `omit` makes a value unreadable, either as one
-        // that was discarded for its size, which is arbitrary here, or as an unchanged TOAST value that was not sent.
+        // The row may have more or fewer values than the shape has columns. `omit` makes a value
+        // unreadable. It then stands for a value that was discarded for its size, here an arbitrary
+        // 7 bytes, or for an unchanged TOAST value that was not sent.
         let values = values.iter().map(|(value, omit)| match value {
             Some(_) if *omit => Value::Omitted(7),
             Some(text) => Value::Text(text),
@@ -637,7 +639,8 @@ routes:
     headers: {at: '${@commit_time}', what: '${missing}'}
   - {}
 ";
-        // The second route, `{}`, has only defaults, and takes the rows that the first does not match.
+        // The second route, `{}`, has only defaults, and takes the rows that the first does not
+        // match.
         let mut router = router(routes);
         let first = format!("{:?}", router.route(row.clone(), &transaction));
         prop_assert_eq!(first, format!("{:?}", router.route(row, &transaction)));

@@ -18,7 +18,7 @@
 //! | `BrokerDown`, `BrokerUp`, `ResetConnection` | A broker stops or returns, or its client loses the messages in flight |
 //! | `Crash`, `Stop`, `Disconnect` | The relay dies, stops cleanly, or closes its source. It then starts again |
 //! | `MoveRoute(topic)`, `RemoveRoute(topic)` | These edits route the topic to the other broker, or leave it without a route |
-//! | `Outage(broker, n)` | Every destination fails while n events are committed |
+//! | `Outage(broker, n)` | The broker's topics fail and the other broker stops, while n events are committed |
 //! | `Skip(n)`, `Retry(n)`, `RetryAll` | An operator's *request* to skip or retry the nth rejected or stored event, or to retry all |
 //! | `Refresh` | An operator's request that the relay reread the store |
 //! | `Resend(key)` | Starts a resend, or advances the running one |
@@ -30,11 +30,13 @@
 //! *copy* for operators. `OnUnmatched` is the policy for events without a route. A *row* is an
 //! event's row in the store.
 //!
-//! `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit` allows 2 attempts.
-//! `Webhook` puts a webhook in RabbitMQ's place, `Registry` adds a schema registry, and
-//! `ResendDuringBacklog` lets a resend start before the relay catches up. `HaltingRoute(topic)`
-//! gives one route the policy `halt`. The reply to a skip must *warn* the operator if a broker may
-//! have the event. A *live* event is one that does not come from a resend.
+//! Among the settings, `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit`
+//! allows 2 attempts. `Webhook` puts a webhook in RabbitMQ's place, `Registry` adds a schema
+//! registry, and `ResendDuringBacklog` lets a resend start before the relay catches up. `Receipts`
+//! makes the store keep receipts, and `DeadLetterTopic` sends rejected events to a dead-letter
+//! topic. `HaltingRoute(topic)` gives one route the policy `halt`. The reply to a skip must *warn*
+//! the operator if a broker may have the event. A *live* event is one that does not come from a
+//! resend.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 
@@ -407,7 +409,8 @@ fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
 #[test]
 #[rustfmt::skip]
 fn a_key_is_incomplete_if_its_redelivered_event_has_lost_its_route() {
-    // The new session reads both delivered events again. The second now has no route, so its key cannot be resent.
+    // The new session reads both delivered events again. The second now has no route, so its key
+    // cannot be resent.
     replay(&[Webhook], &[
         Insert(2, 0, Valid), Run, Insert(2, 3, Valid), Run, Resend(2), Resend(3), Reconfigure(RemoveRoute(3)),
         Resend(3), Wait(3000), Run, Resend(2), Wait(3000), Resend(2), Wait(60000), Resend(3), Wait(11000),

@@ -98,12 +98,12 @@ impl Scenario {
     fn includes(&self, contender: Contender) -> bool {
         match contender {
             Contender::Pgoutbox | Contender::OldBuild => true,
-            // Streaming has no effect on transactions as small as these.
+            // `large_transactions: stream` has no effect on transactions as small as these.
             Contender::StreamsLargeTransactions => false,
             // Only pgoutbox is measured with a distant database.
             _ if self.database_latency.is_some() => false,
-            // `link` is set if a proxy delays the broker. Such a scenario is skipped for a
-            // contender that does not use the broker.
+            // `link` is set if a proxy delays the broker. A scenario with that delay is skipped for
+            // a contender that does not use the broker.
             _ => contender.sends_to_kafka() || self.broker.link.is_none(),
         }
     }
@@ -125,8 +125,8 @@ impl Scenario {
 
     fn backlog_rows(&self, fixture: &Fixture) -> u64 {
         // With many partitions, pgoutbox's producer pool needs about `bench.rows` events to reach
-        // its size. Such a scenario gets twice as many rows, so that it does not measure
-        // only the growth.
+        // its full size. Such a scenario gets twice as many rows, so that it does not measure only
+        // the growth.
         let factor = if self.broker.partitions > LOCAL_KAFKA.partitions { 2 } else { 1 };
         // Large payloads get a fifth of the rows.
         let divisor = if self.has_large_payload { 5 } else { 1 };

@@ -63,10 +63,10 @@ pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
                 Some((name, _)) => {
                     return ImportedValue { text: format!("${{{name}}}"), notes: Vec::new() };
                 }
-                // This note quotes the reference, which is safe only for Kafka's
-                // `provider:path:key`, with its two colons. A reference
-                // with one colon could be `name:default`, and a nested one could have a default
-                // too. Such a default is the secret itself.
+                // The note of this arm quotes the reference, which is safe only for Kafka's
+                // `provider:path:key`, with its two colons. A reference with one colon could be
+                // `name:default`, and a nested one could have a default too. Such a default is the
+                // secret itself.
                 None if reference.matches(':').count() == 2 && !reference.contains('$') => {
                     unresolvable_reference_note(reference, variable)
                 }
@@ -79,7 +79,7 @@ pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
 }
 
 /// Replaces each reference in `value` with its default. Returns `None` if a reference has no
-/// default or is malformed, or if the value is an unrendered template.
+/// default or is malformed, or if the value has an unrendered `{{ name }}`.
 pub(super) fn substitute_defaults(value: &str) -> Option<String> {
     let text = |part| match part {
         ValuePart::Text(text) => {

@@ -6,7 +6,8 @@
 //! epoch. With a temporary slot or the oldest state format (`V0`), there is no state to take over,
 //! and the session cannot park events.
 //!
-//! `report` is the result of the preflight. Its `view` is `None` if there is no stored state.
+//! The parameter `report` is the result of the preflight. Its `view` is `None` if there is no
+//! stored state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ impl Postgres {
 
         let mut source = config.source.clone();
         // Streaming large transactions needs pgoutput protocol 2, and the session may later have to
-        // fall back to protocol 1. It reconnects to do so, and needs a stored epoch to
+        // fall back to protocol 1. The session reconnects to do so, and needs a stored epoch to
         // prove that nobody else has used the slot in between. Only a permanent slot with a newer
         // state format than `V0` has an epoch.
         source.streams_large_transactions = source.streams_large_transactions
@@ -216,6 +217,8 @@ impl Postgres {
             // earlier sessions to pass to the core.
             (None, Default::default(), Default::default())
         };
+        // The reader already uses `table_names`, which come from the preflight. They must agree
+        // with the catalog of the takeover.
         if let Some((_, catalog, _)) = &owned_state {
             for table in catalog.tables.values() {
                 if table_names.get(&table.oid).is_some_and(|name| *name != table.name) {
@@ -290,7 +293,7 @@ impl Postgres {
         }
 
         // The digests are hashes of the events that this process has read from the tables. The slot
-        // can repeat them up to `overlap_until`.
+        // can stream those events again up to `overlap_until`.
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {

@@ -51,7 +51,8 @@ impl CommittedRows {
         let progress = state.progress(table.oid);
         let cutoff = &self.cutoff;
         // No query is needed if the table's progress has passed the cutoff, unless a status column
-        // defines what is processed. Both parts of the progress must have passed it.
+        // defines what is processed. Both the snapshot and the horizon of the progress must have
+        // passed the cutoff.
         if state.polled_status_column(table).is_none()
             && progress.snapshot.covers(&cutoff.snapshot)
             && progress.horizon >= cutoff.horizon
@@ -70,7 +71,7 @@ impl CommittedRows {
                 None => record_by_id(session, table, &from_pending).await?,
             };
             // An empty result proves nothing if a column in `pending` has lost its name to another
-            // column since the table was described. This statement fails in that case.
+            // column since the table was described. The following statement fails in that case.
             if !has_rows {
                 let sql = format!("SELECT {}", table.require_names_sql(pending.as_str()));
                 session.execute(ERROR_CONTEXT, Limits::SCAN, &sql).await?;

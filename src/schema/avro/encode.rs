@@ -14,7 +14,8 @@ use super::members::Members;
 use super::{AvroSchema, AvroType, RecordField, TypeIndex};
 use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
 
-/// The size limit of the output, which defaults can make much larger than the payload.
+/// The size limit of the output. The fields' default values can make the output much larger than
+/// the payload.
 pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 20;
 
 /// The empty block that ends an array or a map. In an empty collection, the item count of 0 is
@@ -71,10 +72,10 @@ impl<'s> Encoder<'s> {
             AvroType::Union(branches) => {
                 let choice = self.choose_branch(branches, json)?;
                 // If the payload names the branch, as in `{"bytes": "09"}`, then `choice.json` is
-                // only the inner value, and so is shorter than `json`. Such a
-                // payload may follow Avro's JSON encoding, which writes a decimal as a string of
-                // raw bytes. `"09"` could then be the number 9 or the bytes 0x30
-                // 0x39, so a decimal is rejected if both readings are possible.
+                // only the inner value, and so is shorter than `json`. Such a payload may follow
+                // Avro's JSON encoding, which writes a decimal as a string of raw bytes. `"09"`
+                // could then be the number 9 or the bytes 0x30 0x39, so a decimal is rejected if
+                // both readings are possible.
                 let is_named_branch = choice.json.len() < json.len();
                 if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.type_index]
                 {

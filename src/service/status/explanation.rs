@@ -74,9 +74,9 @@ impl Readings {
     pub fn explain_beside_problems(&self, metric: M) -> Explanation {
         let Some(mut symptom) = self.symptom_of(metric) else { return self.explain(metric) };
         symptom.statements.clear();
-        // Keep only latent causes, such as an open transaction, which have the kind `Alert` and no
-        // entry of their own. Stop at the first other cause, so that a less likely one cannot
-        // become the headline.
+        // Keep only the causes that have no entry of their own, such as an open transaction (see
+        // `LatentCauses`). They have the kind `Alert`, and no failures. Stop at the first other
+        // cause, so that a less likely one cannot become the headline.
         let causes = self.causes_of(metric).into_iter().take_while(|cause| {
             cause.kind == ProblemKind::Alert && cause.failures.as_slice().is_empty()
         });
@@ -124,11 +124,13 @@ impl Readings {
         text
     }
 
-    /// Names a less likely cause, without the errors that are `stated`.
+    /// Names a less likely cause, without the errors that are already in `stated`.
     fn describe_other_cause(&self, cause: Problem, stated: &mut StatedFailures) -> Vec<String> {
         if let Some(text) = cause.cause_without_error() {
             return vec![text.to_owned()];
         }
+        // The reason for the relay's state can have several parts, of which only some may have been
+        // stated, so the parts are described one by one.
         if cause.kind.describes_state() && !self.relay.state_causes.is_empty() {
             return stated.describe(&self.relay.state_causes);
         }

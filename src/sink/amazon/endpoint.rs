@@ -41,8 +41,9 @@ impl Endpoint {
         Some(format!("sends to `{scheme}://{authority}`, because of {origin}"))
     }
 
-    /// Warns if the events may go to AWS by mistake. That is no error, because a relay with its
-    /// credentials in the environment does not need the profile.
+    /// Warns if the events may go to AWS by mistake, because a profile file could not be parsed.
+    /// That is no error, since a relay with its credentials in the environment does not need the
+    /// profile.
     pub(super) fn warning(&self) -> Option<Failure> {
         self.is_fallback.then(|| {
             Failure::fixable(format!(

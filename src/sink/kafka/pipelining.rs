@@ -79,12 +79,13 @@ pub enum ReportVerdict {
 #[derive(Debug)]
 pub struct PartitionPipelines<E> {
     partitions: HashMap<Lane, PartitionPipeline<E>>,
-    /// The partitions that have held events.
+    /// The partitions that have events which are held back.
     lanes_with_held_events: BTreeSet<Lane>,
     expiry: ProducerExpiry,
 }
 
-/// The held and in-flight events of one partition, and what its delivery reports have shown.
+/// The events of one partition that are held back or in flight, and what its delivery reports have
+/// shown.
 #[derive(Debug)]
 struct PartitionPipeline<E> {
     held: VecDeque<(RecordSummary, E)>,
@@ -119,8 +120,8 @@ struct SentRecord {
 
 impl<E> PartitionPipelines<E> {
     /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested
-    /// a lost batch. New producers get a new `PartitionPipelines`, so the caller must pass this
-    /// value on to it, or they would pipeline again.
+    /// a lost batch. New producers get a new `PartitionPipelines`, to which the caller must pass
+    /// this value. Otherwise those producers would pipeline again.
     pub fn expiry(&self) -> ProducerExpiry {
         self.expiry
     }

@@ -107,8 +107,8 @@ impl Greeting {
     }
 
     /// Whether the server refuses a passive declaration without the configure permission. Only two
-    /// releases do. Earlier ones require no permission, and later ones are satisfied with any
-    /// permission, so their refusal proves that the user may not publish either.
+    /// releases do. Earlier ones require no permission. Later ones are satisfied with any
+    /// permission, so a refusal from one of them proves that the user may not publish either.
     pub(super) fn passive_declare_needs_configure(&self) -> bool {
         let without_suffix = self.version.split(['-', '+']).next();
         matches!(without_suffix, Some("4.2.6" | "4.3.0"))

@@ -2,8 +2,8 @@
 //! writer's own record. `CHAOS_SEED` selects the random seed.
 //!
 //! A row that is inserted within `READ_DELAY` of its offset's time must be delivered in order. Any
-//! other row is late, and must still be delivered if it precedes the last sweep. The relay gives
-//! the header `pgoutbox-late` to the rows that a sweep finds.
+//! other row is late, and must still be delivered if it is inserted before the last sweep of its
+//! offset's time. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const READ_DELAY: Duration = Duration::from_secs(1);
 /// How long after the first read of a period its last sweep runs.
 const LAST_SWEEP_DELAY: Duration = Duration::from_secs(8);
 /// The writer slows down after this many acknowledged rows, so that a slow machine does not get
-/// several times the work.
+/// several times the work. In a soak run, it keeps its pace.
 const FULL_PACE_ROWS: usize = 3000;
 
 /// How old each row's offset was when its insert was acknowledged, by event number. `None` means
@@ -156,7 +156,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
         missing.is_empty()
     });
 
-    // The rows that were not late must arrive in the order of their key.
+    // The rows that were not late must arrive in order within each key.
     let numbers = deduplicated_numbers(records);
     let mut newest = HashMap::new();
     for n in numbers.iter().filter(|n| punctual.contains(n)) {
@@ -172,7 +172,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     // The run proves little unless sweeps delivered some rows, and the order check above had a
     // large sample.
     let has_late_and_many_punctual_rows = flagged_late > 0 && punctual.len() > 1000;
-    assert!(all_were_written && has_late_and_many_punctual_rows);
+    assert!(all_were_written, "seed {seed}: an event arrived that was never written");
+    assert!(has_late_and_many_punctual_rows, "seed {seed}: too few late or punctual rows");
     eprintln!(
         "seed {seed}: {} rows, {} of them late, in {} records, {flagged_late} of them marked",
         must_arrive.len(),

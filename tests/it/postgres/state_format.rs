@@ -129,5 +129,6 @@ async fn format_0_still_detects_a_lost_slot(server: Server) {
     // `init` migrates the state tables, and then fails because of the lost slot.
     assert!(!Relay::command(&settings, "init", &["--url", &database.admin_url()]).status.success());
     assert!(Relay::command(&settings, "recover", &[]).status.success());
+    // After the recovery, the relay delivers the event that the lost slot had not sent.
     Relay::streaming(&settings).await.wait_printed(1).await;
 }

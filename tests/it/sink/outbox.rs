@@ -129,10 +129,10 @@ pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
     for &n in numbers {
         let is_first_delivery = seen.insert(n);
         if is_first_delivery && let Some(previous) = newest_by_key.insert(n % KEY_COUNT, n) {
-            assert!(previous < n, "{n} was overtaken");
+            assert!(previous < n, "event {n} arrived after the later event {previous} of its key");
         }
     }
 
     let missing = Vec::from_iter((0..count).filter(|n| !seen.contains(n)));
-    assert_eq!(missing, Vec::<u32>::new(), "missing");
+    assert_eq!(missing, Vec::<u32>::new(), "some events were not delivered");
 }

@@ -1,8 +1,8 @@
 //! The fixture for tests and benchmarks of sink outages.
 //!
 //! It combines a sink that can be stopped with a private PostgreSQL server, to whose WAL no other
-//! test writes. It writes numbered events, and checks that all of them are delivered in the order
-//! of their keys.
+//! test writes. It writes numbered events, and checks that all of them are delivered, and in order
+//! within each key.
 
 use std::collections::{HashMap, HashSet};
 
@@ -142,12 +142,14 @@ impl OutageFixture {
         let output =
             Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
         assert!(output.status.success(), "{output:?}");
+        // This sequence numbers the events of `write`, so its last value is their count.
         database.sql().run("CREATE SEQUENCE number").await;
         Self { database, settings, sink, server }
     }
 
     /// Commits `events` events of about 400 bytes, spread over `keys` ordering keys, and then
-    /// writes unrelated WAL. Each payload contains the event's `key` and its number `n`.
+    /// writes `unrelated_bytes` of WAL without events. Each payload contains the event's `key` and
+    /// its number `n`.
     pub(crate) async fn write(&self, events: u64, keys: u64, unrelated_bytes: u64) {
         let sql = format!(
             "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
@@ -183,7 +185,10 @@ impl OutageFixture {
 
         sql.alter_system("max_slot_wal_keep_size", "1MB").await;
         wait_until("the slot to be invalidated", async || {
+            // Each attempt begins a new WAL segment. The checkpoint invalidates a slot that retains
+            // too much.
             sql.run("SELECT pg_logical_emit_message(true, 'other', ''), pg_switch_wal(); CHECKPOINT").await;
+            // Only logical slots have a `confirmed_flush_lsn`.
             let count_valid_slots = "SELECT count(*) FROM pg_replication_slots WHERE wal_status <> 'lost' AND confirmed_flush_lsn IS NOT NULL";
             (self.query_number(count_valid_slots).await == 0).then_some(())
         })
@@ -262,7 +267,7 @@ impl Arrivals {
                 let previous = self.newest_number_by_key.insert(key, number);
                 assert!(
                     previous.is_none_or(|previous| previous < number),
-                    "event {number} was overtaken"
+                    "event {number} arrived after a later event of its key"
                 );
             }
         }

@@ -101,6 +101,7 @@ impl ResendTable {
         Self::describe(session, config, router, filter, only, select_tables).await
     }
 
+    /// Reads the stored state and the catalog, and describes the tables that `select_tables` picks.
     async fn describe(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -169,7 +170,7 @@ impl ResendTable {
         }
 
         // A table that the job has begun to send must still have the columns that the filter uses.
-        // The key in `started` is `i64::MIN` if none may have been sent yet.
+        // The key in `started` is `i64::MIN` as long as no key of the table can have been sent.
         let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
         if has_begun_table
             && let Some(layout) = job.current_layout()

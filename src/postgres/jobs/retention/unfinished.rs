@@ -2,8 +2,8 @@
 //! the rows of unfinished work.
 //!
 //! The relay's progress says nothing about such a row: a route may have dropped it, while the
-//! framework has yet to act on it. Watermill's rows do not show whether its subscribers have read
-//! them, so for that framework there is only a warning.
+//! framework has yet to act on it. The rows of the framework Watermill do not show whether its
+//! subscribers have read them, so it gets only a warning.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -69,7 +69,7 @@ impl UnfinishedWork {
         })
     }
 
-    /// Explains why `rows` expired rows were kept.
+    /// Explains why expired rows were kept. `rows` is their number.
     pub(super) fn explain_held_rows(&self, rows: u64) -> HeldBack {
         HeldBack {
             by: self.framework.needed_by.to_owned(),

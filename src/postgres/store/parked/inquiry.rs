@@ -16,8 +16,8 @@ use crate::relay::pause::PAUSED_CODE;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID,
-/// `$4` the code `missing_column`, and `$5` the code `paused`.
+/// Selects the result of [`undelivered_before`], where `$2` is its argument `time`, `$3` the
+/// transaction ID `xmax`, `$4` the code `missing_column`, and `$5` the code `paused`.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind
 ///   another.

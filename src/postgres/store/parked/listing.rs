@@ -1,5 +1,5 @@
 //! Reads pages of parked keys and events for the HTTP endpoint, which must answer quickly even if
-//! the table is full.
+//! the table has very many rows.
 //!
 //! The table is nearly empty until an outage fills it, so its statistics mislead the planner. Each
 //! query therefore asks for the order of one index, and disables sorting. The index `parked_unit`
@@ -85,9 +85,9 @@ pub async fn list_events(
     session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
 }
 
-/// Returns the condition that `unit_hash` equals the SQL expression `hash`. With `=`, the planner
-/// would drop that column from the `ORDER BY`, and could then scan the events of all queues in the
-/// primary key.
+/// Returns the condition that `unit_hash` equals the SQL expression `hash`. The condition is
+/// written as a range because with `=`, the planner would drop that column from the `ORDER BY`, and
+/// could then scan the events of all queues in the primary key.
 fn is_in_queue_sql(hash: &str) -> String {
     format!("unit_hash >= {hash} AND unit_hash <= {hash}")
 }

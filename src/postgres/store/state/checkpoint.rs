@@ -33,8 +33,8 @@ pub struct Checkpoint {
     pub round: Option<RoundCursor>,
     /// The cursor of the unfinished backfill, if there is one.
     pub backfill: Option<BackfillCursor>,
-    /// Whether a slot with the relay's name belongs to it. This matters only while `source` is
-    /// [`Source::Tables`].
+    /// Whether the slot with the relay's name belongs to this relay. This matters only while
+    /// `source` is [`Source::Tables`].
     pub owns_slot: bool,
     /// Whether the relay has given up that slot when it switched to reading the tables. The slot
     /// must then be dropped, and not read again.

@@ -1,7 +1,7 @@
 //! Decides when a completed backfill must be repeated, so that every key ends on its newest event.
 //!
 //! After a backfill, the slot may stream some of the same rows again. Within this overlap, the
-//! relay suppresses the duplicates that it remembers, but any other one *rewinds* its key:
+//! relay suppresses the duplicates that it remembers, but any other duplicate *rewinds* its key:
 //! consumers receive an old event last. This is harmless if the slot then sends the rest of the
 //! key. The rest can be missing if the slot is lost, or if there was a *publication gap*, a period
 //! in which the publication did not cover the table. The backfill is then repeated.
@@ -156,8 +156,8 @@ impl State {
                 continue;
             }
             gap.stage = GapStage::MustRepeat;
-            // The repeat can omit what the slot has streamed, unless the stream had not passed the
-            // publication gap yet.
+            // The repeat can omit what the slot has streamed, provided that there was no
+            // publication gap, or that the stream had already passed it.
             if gap.closed_by.is_none_or(|xid| streamed.snapshot.sees(xid)) {
                 gap.progress = gap.progress.max(&streamed);
             }
@@ -183,9 +183,8 @@ impl State {
             if gap.stage == GapStage::MustRepeat {
                 self.pin(oid, gap.pin.repair, REPEAT_REASON);
                 // The repeat reuses the selections of the original backfill, but they must not
-                // exclude rows that were committed since. A selection applies only
-                // to the rows that the progress `scope` covers, so cap that at the current
-                // progress.
+                // exclude rows that were committed since. A selection applies only to the rows that
+                // its field `scope` covers, so cap that field at the table's current progress.
                 let processed = self.progress(oid);
                 let scoped = |selection: &Selection| {
                     let scope = selection.scope.as_ref().unwrap_or(&processed).min(&processed);

@@ -60,7 +60,7 @@ fn event_sampling_needs_quota_and_is_bounded() {
     assert!(journal.events_after(last).is_empty());
 
     // The acknowledged events have used up their quota, but a rejected event is still sampled,
-    // because undelivered events have their own.
+    // because undelivered events have a separate quota.
     offer_event(&journal, "b", SampledOutcome::Refused);
     let [event] = &journal.events_after(last)[..] else { panic!("one event") };
     // Payloads are left out by default.
@@ -108,6 +108,7 @@ fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     for second in 0..200 {
         hour.push(point_at(second, 1, 0.1));
     }
+    // No points are merged yet, so there is one for each second.
     assert_eq!(hour.points().count(), 200, "a point a second at first");
 
     // Add one latency spike of 9 s, and then almost an hour of ordinary points. Whenever the

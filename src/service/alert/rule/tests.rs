@@ -238,8 +238,8 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
     let mut after = Fixture::new(AlertRule { fire_after: Duration::from_secs(100), ..lag_rule() });
     let now = after.start;
     let mut alerts = [firing.clone(), firing_alert("Gone")];
-    // The new rule takes over the alert with its labels. No rule matches the alert `Gone`, so that
-    // is resolved.
+    // The new rule takes over the alert that has the same labels. No rule matches the alert `Gone`,
+    // so that is resolved.
     inherit_firing_alerts(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
     assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..firing_alert("Gone") }]);
     // The inherited alert does not fire a second time, and keeps its start time.
@@ -250,7 +250,8 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
 }
 
 fn random_lag_seconds() -> impl Strategy<Value = Option<f64>> {
-    // Nine in ten samples are whole numbers around the limits 5 and 10, and the others are unknown.
+    // Nine in ten samples are whole numbers around the thresholds 5 and 10, and the others are
+    // unknown.
     prop_oneof![9 => (0_u8..16).prop_map(|value| Some(f64::from(value))), 1 => Just(None)]
 }
 

@@ -61,6 +61,8 @@ fn event(value: &[u8], headers: &[(&str, &str)]) -> RoutedEvent {
     }
 }
 
+/// Builds an event with the nine headers of its own that a message has room for, followed by
+/// `more`. The tenth attribute is reserved for the headers that the relay adds.
 fn event_with_nine_headers_and(more: &[(&str, &str)]) -> RoutedEvent {
     let nine = ["a", "b", "c", "d", "e", "f", "g", "h", "i"].map(|name| (name, "1"));
     event(b"x", &[nine.as_slice(), more].concat())
@@ -70,6 +72,8 @@ fn message<'a>(config: &AmazonConfig, event: &'a RoutedEvent) -> Message<'a> {
     Message::new(config, event, DEDUPLICATION_ID).unwrap()
 }
 
+/// Asserts that the event is poison with this `code` and a fix. The failure must not quote
+/// `secret`, which the tests put into payloads and header values.
 #[track_caller]
 fn assert_poison(config: &AmazonConfig, event: &RoutedEvent, code: &str) {
     let failure = Message::new(config, event, DEDUPLICATION_ID).unwrap_err();
@@ -93,6 +97,8 @@ fn only_a_fifo_destination_gets_a_group_and_a_deduplication_id() {
 #[test]
 fn a_key_that_is_no_valid_group_id_is_hashed() {
     let group = |key: &str| group_id(Some(key.as_bytes()), DEDUPLICATION_ID).into_owned();
+    // A group ID has 1 to 128 visible ASCII characters. Any other key is replaced by its SHA-256,
+    // in 64 hexadecimal digits.
     assert_eq!(group(&"k".repeat(128)), "k".repeat(128));
     assert_eq!(group(""), "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
     for key in ["a b", "é", &"k".repeat(129)] {
@@ -120,6 +126,7 @@ fn a_body_must_be_nonempty_and_needs_base64_unless_it_is_valid_text() {
 #[test]
 fn the_size_limit_includes_attributes_and_base64() {
     let sized = |bytes: usize| event(&vec![b'x'; bytes], &[("id", "1234")]);
+    // The name, the type and the value of an attribute all count toward the limit.
     let room = MAX_MESSAGE_BYTES - "idString1234".len();
     for (body, largest) in [(BodyEncoding::Text, room), (BodyEncoding::Base64, room / 4 * 3)] {
         let config = AmazonConfig { body, ..sqs() };
@@ -194,6 +201,7 @@ fn a_number_is_sent_as_text_with_its_type() {
 
 #[test]
 fn no_header_is_dropped_to_make_an_event_fit() {
+    // Each name is invalid as an attribute's, except `repeated`, which the event then has twice.
     for name in ["", ".a", "a.", "a..b", "a b", "aWs.a", "Amazon.a", "repeated", &"n".repeat(257)] {
         let event = event(b"x", &[("repeated", "secret"), (name, "secret")]);
         assert_poison(&sqs(), &event, "invalid_header");

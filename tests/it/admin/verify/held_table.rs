@@ -50,5 +50,6 @@ async fn a_held_table_fails_only_the_commands_that_include_it(server: Server) {
     block_in_place(|| {
         Relay::run_command_line(&settings, "pgoutbox resend --all --only --table outbox")
     });
+    // The second record is the resent event of the table that is not held.
     reader.read_count(2);
 }

@@ -5,6 +5,10 @@
 //! also writes events. `fixture.expected` has the records that consumers would get without the
 //! migration, and `assert_settled` compares the delivered records with those. `finish` does the
 //! same after it has delivered the parked and scheduled events, and resent everything.
+//!
+//! `begin_deployment` and `end_deployment` enclose a migration. The latter starts the relay if it
+//! is down. So does `end_deployment_with_hold`, which expects a hold with the given message, and
+//! returns its fix.
 
 use serde_json::Value;
 
@@ -51,7 +55,8 @@ async fn a_header_column_dropped_in_one_tenant_holds_only_that_tenant(mut fixtur
     fixture.begin_deployment().await;
     fixture.written_columns.remove("region");
     fixture.migrate("ALTER TABLE $table DROP region").await;
-    // The dropped values survive only in the WAL and in parked events.
+    // The dropped values survive only in the WAL and in parked events. A polling relay that was
+    // down reads its backlog from the table, and so sends it without them.
     if fixture.mode == Mode::Polling && fixture.timing == Timing::RelayDown {
         expect_null_header(&mut fixture.expected[backlog_start..]);
     }
@@ -61,6 +66,7 @@ async fn a_header_column_dropped_in_one_tenant_holds_only_that_tenant(mut fixtur
     fixture.assert_settled().await;
     fixture.deliver_scheduled_and_parked_events().await;
 
+    // A resend reads the table, where no row has the dropped value any more.
     expect_null_header(&mut fixture.expected);
     fixture.assert_resend_is_identical().await;
 }
@@ -88,6 +94,7 @@ async fn a_reused_name_holds_until_the_operator_chooses_a_column(mut fixture: Fi
     fixture.begin_deployment().await;
     fixture.rename(&[("order_id", "job_id")]).await;
     fixture.end_deployment().await;
+    // The relay must have stored the rename before the next migration reuses the old name.
     let is_rename_stored = "SELECT bool_or(relay::text LIKE '%job_id%') FROM pgoutbox.relay";
     fixture.wait_until_true(is_rename_stored).await;
 
@@ -113,7 +120,7 @@ async fn wait_fails_for_held_events_only_until_its_configuration_resolves_them(s
     fixture.migrate("ALTER TABLE $table DROP region, ADD zone text").await;
     let fix = fixture.end_deployment_with_hold("has no column `region` any more").await;
     // Without a relay, the events stay parked after the fix. Before the fix, `wait` fails at once
-    // with "parked or dead-lettered event". Afterwards, it waits for them until its timeout.
+    // with "parked or dead-lettered event". Afterwards, it waits for the events until its timeout.
     fixture.stop_relay().await;
     let error = fixture.error_of_wait_command();
     assert!(error.contains("dead-lettered"), "{error}");
@@ -129,6 +136,8 @@ async fn check_names_a_parked_event_that_will_hold_its_table(server: Server) {
     let mut fixture = Fixture::new(server, Mode::Wal, Timing::RelayDown).await;
     fixture.start().await;
     fixture.stop_relay().await;
+    // The key moves to the new column `job_id`, which the events that are already parked lack.
+    // `/key` makes the application write each event's key to that column too.
     fixture.written_columns.insert("job_id", "/key");
     fixture
         .migrate("ALTER TABLE $table ADD job_id text; UPDATE $table SET job_id = order_id")

@@ -1,9 +1,10 @@
 //! Tests the queries behind `pgoutbox parked`, which find, show, skip and retry events.
 //!
-//! The fixture's events have the ID `e-<place>`, the ordering key `order/<key>`, the sink `events`
-//! and the destination `refund`. They have the columns `id`, `aggregate_type`, `aggregate_id`,
-//! `type` and `payload`, and the type `Placed`. The fixture also supplies the fixed times, attempts
-//! and texts that appear in the snapshot.
+//! `fixture.event` takes a place and a key, and `place_at` a commit LSN and an ordinal. The
+//! fixture's events have the ID `e-<place>`, the ordering key `order/<key>`, the sink `events` and
+//! the destination `refund`. They have the columns `id`, `aggregate_type`, `aggregate_id`, `type`
+//! and `payload`, and the type `Placed`. The fixture also supplies the fixed times, attempts and
+//! texts that appear in the snapshot.
 
 use pgoutbox::internals::parked::{ParkedFilter, find, requeue, show, skip};
 
@@ -43,6 +44,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     // whole routing key.
     b.destination = "exchange pay, routing key order.x".to_owned();
     c.destination = "default exchange, routing key jobs".to_owned();
+    // Without a sink, `c` must not match a filter for the sink `events`.
     c.sink = None;
     fixture.park(&[a, b, c]).await;
 

@@ -31,9 +31,9 @@ async fn a_large_transaction_is_read_in_pages(server: Server) {
     // A payload begins with `{"n": 123,`, so its number starts at byte 6.
     let number = |text: &str| text[6..text.find(',').unwrap()].parse::<usize>().unwrap();
     let numbers = reader.read_to_end().iter().map(|record| number(record.text()));
-    assert!(numbers.eq(1..=rows), "each once, and in order");
+    assert!(numbers.eq(1..=rows), "an event is missing, repeated or out of order");
     let peak_mib = relay.peak_memory() / MIB;
-    assert!(peak_mib < 200, "{peak_mib} MiB");
+    assert!(peak_mib < 200, "the relay used {peak_mib} MiB of memory");
 }
 
 /// The relay is killed four times during the backlog, and resumes from its stored progress each
@@ -55,7 +55,8 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
     // The restarts may cause duplicates, but only a bounded number.
-    assert!(records.len() < history.len() * 3, "{} of {}", records.len(), history.len());
+    let (record_count, event_count) = (records.len(), history.len());
+    assert!(record_count < event_count * 3, "{record_count} records for {event_count} events");
 }
 
 /// As in streaming mode, the event is parked with a reference to its row, and does not delay other

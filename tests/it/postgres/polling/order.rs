@@ -41,7 +41,7 @@ async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Ser
         let second_writer = tokio::spawn(async move { second.run(&second_sql).await });
         let lock_waiters = "SELECT FROM pg_stat_activity
                      WHERE datname = current_database() AND wait_event_type = 'Lock'";
-        wait_until("the other one to commit, or to wait", async || {
+        wait_until("the second writer to commit, or to wait for the lock", async || {
             let is_waiting = !database.sql().rows(lock_waiters).await.is_empty();
             (is_waiting || second_writer.is_finished()).then_some(())
         })

@@ -76,6 +76,8 @@ async fn the_old_name_for_an_exchange_warns(server: Server) {
 
     let expected = [WARNING, "2 events from `exchange payments", "`--to-exchange`"];
     assert_resend_exits(&settings, "--all --exchange orders --dry-run", 0, &expected);
+    // There is no warning for the new name, or for an exchange to which no event is regularly
+    // routed. The plan still shows the changed routing key.
     for redirect in ["--to-exchange orders", "--exchange rebuild"] {
         let arguments = format!("--all {redirect} --routing-key old --dry-run");
         let output =

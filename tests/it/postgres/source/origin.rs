@@ -50,6 +50,7 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     wait_for_row_count("1").await;
     old.insert("order", "a", 2).await;
     wait_for_row_count("2").await;
+    // Detaching the slot lets the subscription be dropped without contacting the old database.
     sql.run(&format!(
         "ALTER SUBSCRIPTION {name} DISABLE; ALTER SUBSCRIPTION {name} SET (slot_name = NONE);
          DROP SUBSCRIPTION {name}"

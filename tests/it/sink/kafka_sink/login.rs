@@ -127,5 +127,5 @@ async fn assert_login_fails(config: &KafkaConfig, code: &str, word: &str) {
 }
 
 pub(crate) async fn expect_start_failure(config: &KafkaConfig) -> Failure {
-    setup::start_with_config(config, &[]).await.err().expect("must fail")
+    setup::start_with_config(config, &[]).await.err().expect("the sink started unexpectedly")
 }

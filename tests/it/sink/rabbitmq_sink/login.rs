@@ -27,7 +27,7 @@ on_rabbitmq!(
 /// Starts a sink that must fail. Returns the failure's class, its error code (or `""`) and the
 /// failure itself.
 async fn expect_start_failure(config: &RabbitMqConfig) -> (FailureClass, String, Failure) {
-    let failure = setup::start_with_config(config, &[]).await.err().expect("must fail");
+    let failure = setup::start_with_config(config, &[]).await.err().expect("the sink started");
     let code = failure.error_code().unwrap_or("").to_owned();
     (failure.class(), code, failure)
 }
@@ -39,7 +39,7 @@ async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
     let wrong_password = config(&[node.url(rabbit.name(), "wrong", rabbit.name())]);
     let (class, code, failure) = expect_start_failure(&wrong_password).await;
     assert_eq!((class, code.as_str()), (FailureClass::Fixable, "403"), "{failure}");
-    assert!(!failure.to_string().contains("wrong"));
+    assert!(!failure.to_string().contains("wrong"), "the failure reveals the password");
 
     let unknown_vhost = config(&[node.url("guest", "guest", "nowhere")]);
     let (class, code, failure) = expect_start_failure(&unknown_vhost).await;
@@ -63,6 +63,8 @@ async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
 
 async fn a_token_that_exceeds_the_first_frame_is_named_as_the_cause(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "token");
+    // A token is sent as the password. This one is too long for the broker's limit on the frames of
+    // a login, `initial_frame_max`.
     let url = rabbit.node().url(rabbit.name(), &"t".repeat(10_000), rabbit.name());
     let (_, _, failure) = expect_start_failure(&config(&[url])).await;
     assert!(failure.to_string().contains("token of 10000 bytes"), "{failure}");
@@ -94,7 +96,7 @@ async fn hosts_are_tried_in_turn(version: RabbitVersion) {
     first.cut();
     let urls = [&first, &second].map(|proxy| rabbit.relay_url_through(proxy.port()));
     let mut driver =
-        setup::start_with_config(&config(&urls), &[]).await.expect("the second answers");
+        setup::start_with_config(&config(&urls), &[]).await.expect("the second host is not used");
     driver.push((0..10).map(|number| numbered_event("order", number, number)));
     driver.run_until_settled().await;
 
@@ -117,13 +119,12 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     let mut config = config(&[rabbit.relay_url()]);
     config.password = Some(PasswordSource::File(file.path().to_owned()));
     let mut driver =
-        setup::start_with_config(&config, &[]).await.expect("the file has the password");
+        setup::start_with_config(&config, &[]).await.expect("the password file is not used");
 
     rotate("second");
     driver.push((0..10).map(|number| numbered_event("order", number, number)));
     driver.run_until_settled().await;
-    // The password change must not close the existing connection.
-    assert_eq!(driver.resets, 0, "the connection stays");
+    assert_eq!(driver.resets, 0, "the password change has closed the existing connection");
 
     rabbit.close_connections();
     driver.push((10..20).map(|number| numbered_event("order", number, number)));
@@ -156,7 +157,7 @@ async fn amqps_works_with_a_private_ca_and_a_client_certificate(version: RabbitV
         pinned: None,
     };
     let mut driver =
-        setup::start_with_config(&config, &[]).await.expect("the certificate is the login");
+        setup::start_with_config(&config, &[]).await.expect("the certificate login failed");
     driver.push((0..100).map(|number| numbered_event("order", number, number)));
     driver.run_until_settled().await;
     driver.stop().await;

@@ -67,7 +67,7 @@ impl ProduceRequest {
         let mut fields = request;
         let _api_key = fields.get_i16();
         let version = Version(fields.get_i16());
-        assert!(VERSIONS.contains(&version.0), "version {}", version.0);
+        assert!(VERSIONS.contains(&version.0), "unsupported Produce version {}", version.0);
         let correlation_id = fields.get_i32();
         // The client ID has a length of two bytes even in the flexible versions.
         let client_id_length = usize::try_from(fields.get_i16()).unwrap_or(0);
@@ -137,7 +137,8 @@ impl Batch {
 }
 
 impl ProduceResponse {
-    /// Parses a response. It does not state its `version`, which is that of the request.
+    /// Parses a response. The caller passes the request's `version`, because a response does not
+    /// state its own.
     pub(super) fn parse(response: &[u8], version: Version) -> Self {
         let mut fields = response;
         let correlation_id = fields.get_i32();

@@ -69,6 +69,7 @@ impl ResendTable {
             totals.events += events;
             totals.matches = number(1)?;
             totals.keys = number(2)?;
+            // Without a `GROUP BY`, `count(*)` returns a row even if nothing is selected.
             if events > 0 {
                 on_group(&self.sample_event(&columns, row), events);
             }

@@ -147,8 +147,8 @@ impl RelationFacts {
         !self.family.has_all_tables() && self.partitions().any(|node| node.is_listed)
     }
 
-    /// Returns the clause of `ALTER PUBLICATION` that removes this table from the `EXCEPT` list,
-    /// and keeps the others.
+    /// Returns the clause of `ALTER PUBLICATION` that removes this table and its ancestors from the
+    /// `EXCEPT` list, and keeps the others.
     fn include_clause(&self) -> String {
         let others =
             self.exceptions.iter().filter(|table| !self.family.is_table_or_ancestor(table.oid));
