@@ -229,8 +229,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
-        // `key` identifies a row by its ID and creation time. `may_be_in` allows for a rename or a
-        // restore of the table since the audit.
+        // A finding's `key` identifies a row by its ID and creation time. `may_be_in` allows for a
+        // rename or a restore of the table since the audit.
         let audit_finding = audit_findings.find(|finding| {
             finding.key.matches(row.receipt_query().key)
                 && finding.may_be_in(&row.table, &row.state)
@@ -363,7 +363,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                 None => period.horizon.time,
             })
             .max();
-        // `events` counts the matching events in flight, and `waiting` the held ones.
+        // `counts.events` counts the matching events in flight, and `counts.waiting` the held ones.
         let is_in_memory = in_memory.is_some_and(|counts| counts.events + counts.waiting > 0);
         if is_in_memory {
             let gap_reason = None;

@@ -80,8 +80,8 @@ pub(super) fn wait_for_delivery(config: &Config, limit: Duration) -> Result<(), 
     if let WaitOutcome::TimedOut { obstacle, shard, paused_sinks } =
         runtime.block_on(wait(config, limit))?
     {
-        // `obstacle` describes what is not delivered yet. `shard` is the position of the lagging
-        // relay in this list, which has all shards unless `--shard` selects one.
+        // `obstacle` describes what is not delivered yet. `shard` is the index of the lagging
+        // relay in `shards`, which has all shards unless `--shard` selects one.
         let shards = config.selected_shards();
         let lagging_shard = shards.get(shard).unwrap_or(config);
         let mut causes = Vec::new();

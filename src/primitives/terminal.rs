@@ -81,13 +81,13 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(special_text::fixed_seed_config(512))]
+        #![proptest_config(special_text::fixed_seed_config(/* cases */ 512))]
 
         #[test]
         fn escaped_text_is_printable_and_can_be_read_back(text in special_text::text()) {
             prop_assert!(!escape(&text).contains(is_unprintable));
-            // Escaping a JSON string must not change its value. Try one that is built by hand and still has raw control
-            // characters, and one in which serde has already escaped them.
+            // Escaping a JSON string must not change its value. Try one that is built by hand and
+            // still has raw control characters, and one in which serde has already escaped them.
             let quoted = text.replace('\\', r"\\").replace('"', "\\\"");
             for json in [format!("\"{quoted}\""), serde_json::to_string(&text).unwrap()] {
                 prop_assert_eq!(&serde_json::from_str::<String>(&escape(&json)).unwrap(), &text);

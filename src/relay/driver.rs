@@ -127,6 +127,7 @@ impl<'a, S: Source> Driver<'a, S> {
     pub(super) async fn run(mut self) -> SessionOutcome<S> {
         self.apply_pauses();
         let end = self.run_core().await;
+        // Between sessions, no revision of the pauses counts as applied.
         self.channels.pause_channel.set_drained_revision(None);
 
         let end = match end {
@@ -202,9 +203,11 @@ impl<'a, S: Source> Driver<'a, S> {
             self.apply_pauses();
         }
         self.step(Input::Tick(health));
+        // Answer the pending questions about when certain parked events are retried next.
         self.channels.requests.answer_retry_queries(|places| self.core.retry_times(places));
-        // The step has published the status, so a `pause` or `resume` command that sees its
-        // revision as drained also finds its change in the status.
+        // Announce the revision of the pauses once the paused sinks have nothing in flight. The
+        // step has already published the status, so a `pause` or `resume` command that sees its
+        // revision here also finds its change in the status.
         let drained_revision = self.core.are_paused_sinks_drained().then_some(self.pause_revision);
         self.channels.pause_channel.set_drained_revision(drained_revision);
 
@@ -287,8 +290,8 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Confirms the final position, closes the source, and logs what will be redelivered. `reopens`
     /// is whether another session follows immediately.
     async fn finish(mut self, reopens: bool) {
-        // `gap` is set if the stream may be missing events, for example because the publication
-        // omits a table.
+        // `Health::gap` is set if the stream may be missing events, for example because the
+        // publication omits a table.
         let has_gap = self.source.health().gap.is_some();
         // This is how many events a restart would read again.
         let redeliveries = self.core.redeliveries();
@@ -312,6 +315,7 @@ impl<'a, S: Source> Driver<'a, S> {
         };
         if keeps_stream {
             self.source.keep_for_next_session().await;
+            // If the process exits before that session begins, it may then release the lease.
             self.channels.instances.set_kept_lease(true);
         }
 

@@ -40,6 +40,7 @@ use crate::routing::RoutedEvent;
 
 /// What a sink is started with, besides its own settings.
 pub(super) struct SinkContext<'a> {
+    /// The relay's name.
     pub relay: &'a str,
     /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
@@ -266,8 +267,8 @@ impl SinkClient for RequestSink {
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // `finish` makes the driver exit once it is idle. It returns `false` without a
-            // connection, when nothing is in flight.
+            // `finish` makes the driver exit once it is idle. It returns `false` if the sink has
+            // no connection, in which case nothing is in flight.
             let may_have_deliveries = self.inbox.finish();
             if may_have_deliveries {
                 timeout(grace, &mut self.driver).await.ok();

@@ -10,6 +10,7 @@ use super::assert_no_violations;
 fn rust_text(path: &Path) -> String {
     match fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| rust_text(&entry.unwrap().path())).collect(),
+        // `read_dir` fails if `path` is a file.
         Err(_) if path.extension().is_some_and(|it| it == "rs") => {
             fs::read_to_string(path).unwrap()
         }

@@ -35,6 +35,8 @@ impl Tuning {
     /// Returns the configuration of a connector that is named after the job's slot, and sends the
     /// same records as pgoutbox.
     pub(super) fn connector_config(self, bench: &Bench, job: &Job) -> Value {
+        // This URL supplies only the login and the database name. The address comes from the job,
+        // because it may be that of a proxy.
         let database: tokio_postgres::Config = bench.database.admin_url().parse().unwrap();
         let mut connector = json!({
             "name": job.slot,
@@ -56,8 +58,8 @@ impl Tuning {
             "transforms": "outbox",
             "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter",
             "transforms.outbox.route.by.field": "aggregate_type",
-            // `name` prepends the run's topic prefix, and Debezium replaces the placeholder with
-            // the aggregate type.
+            // `Topics::name` prepends the run's topic prefix, and Debezium replaces the placeholder
+            // with the aggregate type.
             "transforms.outbox.route.topic.replacement": job.topics.name("${routedByValue}"),
             "transforms.outbox.table.field.event.key": "aggregate_id",
             "transforms.outbox.table.fields.additional.placement": "event_type:header:eventType",

@@ -112,6 +112,7 @@ fn infer_tables(
     }
     let outbox = match connector.first_of(&["schema.include.list", "schema.whitelist"]) {
         Some(schemas) => {
+            // Assume that each listed schema has a table named `outbox`.
             let item_suffix = r"\.outbox";
             expand_table_list(connector, schemas, item_suffix)?
         }

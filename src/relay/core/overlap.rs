@@ -40,6 +40,7 @@ impl RepeatedKeys {
 
     /// Records that `key` is repeated.
     pub(super) fn insert(&mut self, key: Option<u64>) {
+        // The sabotage records no key, so that a key can end on an old event.
         if self.0.len() < MAX_KEYS
             && !sabotage::active(Fault::SuppressPerEvent)
             && let Some(key) = key

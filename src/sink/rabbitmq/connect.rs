@@ -304,6 +304,7 @@ fn explain_login(
 ) -> Failure {
     let has_greeted = tap.greeting().is_some();
     let password_bytes = password.expose().len();
+    // A password that is too long can explain the failure only if the server has sent its greeting.
     match error_context.long_password_failure(error, password_bytes) {
         Some(failure) if has_greeted => failure,
         _ => error_context.login_failure(error, has_greeted),

@@ -50,8 +50,8 @@ async fn an_oversized_event_holds_back_the_later_events_of_its_key() {
         event(&topic, "k", b"3".to_vec()),
     ]);
     driver.run_until("the sink's report", |driver| !driver.poison.is_empty()).await;
-    assert_eq!(broker.read(&topic), [(0, b"1".to_vec())], "before the second is settled");
-    let (id, failure) = driver.poison.pop().expect("poison");
+    assert_eq!(broker.read(&topic), [(0, b"1".to_vec())], "only the first event may have arrived");
+    let (id, failure) = driver.poison.pop().expect("no event was rejected");
     // Event 1 is the second, oversized one. Its failure names the topic's limit.
     assert_eq!((id, failure.class()), (1, FailureClass::Poison));
     assert!(failure.to_string().contains("2000"), "{failure}");
@@ -70,7 +70,7 @@ async fn an_oversized_first_event_of_a_producer_is_reported_as_poison() {
     driver
         .push([event(&topic, "k", vec![b'1'; OVERSIZED_BYTES]), event(&topic, "k", b"2".to_vec())]);
     driver.run_until("the sink's report", |driver| !driver.poison.is_empty()).await;
-    assert!(broker.read(&topic).is_empty(), "before the first is settled");
+    assert!(broker.read(&topic).is_empty(), "an event has overtaken the oversized one");
     driver.skip_parked(0);
     driver.run_until_settled().await;
     assert_eq!(broker.read(&topic), [(0, b"2".to_vec())]);
@@ -99,7 +99,7 @@ async fn a_topic_is_created_while_its_first_events_are_sent() {
 async fn random_rejections_lose_and_reorder_nothing() {
     let runs: Vec<_> = (0..20).map(|seed| tokio::spawn(run_with_random_rejections(seed))).collect();
     for run in runs {
-        run.await.expect("a run");
+        run.await.expect("a run has panicked");
     }
 }
 
@@ -228,6 +228,7 @@ async fn topic_creation_reports_invalid_settings_and_tolerates_a_race() {
     let topic = broker.unused_topic_name();
     let defaults = CreateTopics::default();
 
+    // The single broker cannot hold three replicas, and does not know the misspelled setting.
     for (create, code, fix) in [
         (
             CreateTopics { replication_factor: Some(3), ..defaults.clone() },

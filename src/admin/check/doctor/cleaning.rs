@@ -112,8 +112,8 @@ async fn check_future_partitions(
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
     let Some(missing) = MissingPartitions::find(context.session, table).await? else {
-        // The relay maintains only the daily partitions that `init` creates. Warn if this table has
-        // only a default partition.
+        // `init` has not partitioned this table by day, so the relay creates no partitions for it.
+        // Warn if the table has only a default partition.
         let partitioning = live::partitioning(context.session, table).await?;
         return Ok(partitioning.warning(table));
     };

@@ -33,11 +33,14 @@ fn the_servers_format_decides_the_body() {
             assert_contains(&yaml, expected);
             let summary = summary.to_string();
             assert_contains(&summary, "placeholder");
+            // A Debezium Server has no Kafka Connect worker, so nothing may be assumed about one.
             assert!(!format!("{yaml}{summary}").contains("worker"), "{yaml}{summary}");
         }
     }
 }
 
+/// Debezium Server's SNS sink sends the headers and a string value as text, whatever `format.…`
+/// says. An expanded payload is a struct, so the format applies to it.
 #[test]
 fn sns_bypasses_the_format_unless_the_value_is_a_struct() {
     let json = ("format.value", "json");

@@ -172,9 +172,9 @@ fn sqlalchemy_urls_are_translated() {
 
 #[test]
 fn prisma_parameters_are_translated() {
-    // `schema` is one of Prisma's own parameters. To Prisma, `sslcert` is the server's CA, so it
-    // becomes `sslrootcert`. Together with `sslkey`, it keeps libpq's meaning, the client's
-    // certificate.
+    // The parameter `schema` marks a URL as Prisma's. To Prisma, `sslcert` is the server's CA, so
+    // it becomes `sslrootcert`, and the server is verified. If the URL also has `sslkey`, `sslcert`
+    // keeps libpq's meaning, the client's certificate.
     assert_equivalent(&[
         ("postgresql://u@h/d?schema=public&connection_limit=5&pool_timeout=2", "postgres://u@h/d"),
         (

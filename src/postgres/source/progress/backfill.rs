@@ -44,6 +44,7 @@ use crate::primitives::sabotage::{self, Fault};
 /// The SQLSTATE of a query that uses a column which does not exist.
 const UNDEFINED_COLUMN: &str = "42703";
 
+/// What one streaming session knows about its pinned tables and their surveys.
 #[derive(Debug, Default)]
 pub(super) struct PinnedTables {
     /// The latest outcome of each table's survey.
@@ -95,6 +96,7 @@ impl PinnedTables {
         let mut obstacle = None;
         let mut awaits_grant = false;
 
+        // `Table::member_oids` lists the table itself and its partitions or inheritance children.
         for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
             match state.plan_for(source, catalog, table) {
                 TablePlan::Survey => {
@@ -392,6 +394,7 @@ fn backfill_obstacle(
         "all tables wait, because table `{}` cannot be backfilled yet: {}",
         table.name, gap.reason
     );
+    // A gap without a fix needs no operator, and so is no obstacle.
     let failure = Failure::fixable(message).fix(gap.fix?);
     // If a column hold is the cause, name its column, so that the status reports that hold only
     // once.

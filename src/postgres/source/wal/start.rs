@@ -2,7 +2,7 @@
 //! configured.
 //!
 //! The functions block, and run on the WAL reader's thread. They resume at a remembered position
-//! only on the same server and timeline, because it could skip events anywhere else.
+//! only on the same server and timeline. Anywhere else, resuming there could skip events.
 //!
 //! A [`Subscription`] says which server, slot and tables to read. An [`Identity`] is the server's
 //! answer to `IDENTIFY_SYSTEM`.
@@ -127,6 +127,7 @@ pub(super) fn reconnect(
         runtime.block_on(async { sleep(RELEASE_POLL_INTERVAL).await });
     }
 
+    // The protocol changes only on a permanent slot, so `source.slot` is always set here.
     let sql = start_replication_sql(
         source.slot.as_deref().unwrap_or_default(),
         position,
@@ -186,6 +187,7 @@ fn create_temporary_slot(
     let Subscription { settings, application_name, slot_to_copy: copied, .. } = subscription;
     let slot = format!("pgoutbox_{:08x}", rand::random::<u32>());
     let sql = match copied {
+        // The argument `true` makes the copy temporary.
         Some(copied) => format!(
             "SELECT pg_catalog.pg_copy_logical_replication_slot({}, '{slot}', true)",
             literal(copied)

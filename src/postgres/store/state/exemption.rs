@@ -126,8 +126,8 @@ impl Exemption {
 }
 
 impl TableEntry {
-    /// Adds an exemption, or merges it into one for the same loss. Those for parked events, which
-    /// have no `after`, stay separate.
+    /// Adds an exemption, or merges it into one of the same kind for the same loss. The two kinds
+    /// are ordinary exemptions and those for parked events, which have no `after`.
     pub(super) fn add_exemption(&mut self, new: Exemption) {
         let identity = |exemption: &Exemption| {
             (exemption.loss.cause, exemption.loss.since, exemption.after.is_some())

@@ -39,6 +39,7 @@ pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
 /// The mean of [`backoff`], for the events of a throttled batch. Jitter would scatter them over
 /// several requests, each of which would use up quota.
 pub(super) fn backoff_over_quota(attempts: u16) -> Duration {
+    // The jitter is a random factor between 0.5 and 1, so its mean is 0.75.
     BACKOFF.delay(u32::from(attempts) - 1).mul_f64(0.75)
 }
 

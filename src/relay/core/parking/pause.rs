@@ -32,7 +32,8 @@ impl Parker {
     }
 
     /// Whether the events of paused sinks are being evicted. That is useful only if another sink
-    /// can deliver meanwhile, or if the WAL budget is exceeded.
+    /// can deliver meanwhile, or if the WAL budget is exceeded. It also needs a store, and a
+    /// session that has not lost its source.
     pub(in crate::relay::core) fn evicts_paused_events(&self, cx: &Context<'_>) -> bool {
         self.has_store()
             && cx.shutdown.is_connected()
@@ -45,6 +46,7 @@ impl Parker {
         let evicts = self.evicts_paused_events(cx);
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
+            // Only a paused sink has this failure, which says why its events wait.
             let Some(failure) = sink.pause_failure().cloned() else { continue };
             sink.withdraw_stuck_events();
             if evicts {

@@ -1,7 +1,7 @@
 //! Defines the alert metrics of the relay itself: its window, parked events, sinks, shards, pauses
 //! and reloads.
 //!
-//! `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
+//! `readings.relay.parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};

@@ -351,6 +351,7 @@ fn describe_transaction(transaction: &HoldingTransaction) -> String {
 
 /// Lists the monitor's warnings, and its notes on the values that it cannot measure.
 fn monitor_lines(status: &StatusSnapshot) -> impl Iterator<Item = StatusLine> {
+    // The warning that the instances' configurations differ is printed near the top instead.
     let warnings = status.attention_in(Section::Warnings).filter(|it| !is_config_warning(it));
     let warnings = warnings.map(|warning| match &warning.fix {
         Some(fix) => (format!("{}; fix: {fix}", warning.cause), Tone::Warning),

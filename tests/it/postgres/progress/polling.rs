@@ -97,6 +97,8 @@ async fn a_status_column_has_one_owner(mut fixture: Fixture) -> ScenarioResult {
     Ok(())
 }
 
+/// The server's WAL functions and statistics are made unavailable. The relay must still deliver,
+/// and `init`, `recover`, `check`, `resend` and `clean` must succeed.
 async fn polling_needs_no_wal_function(mut fixture: Fixture) -> ScenarioResult {
     for name in ["pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn"] {
         fixture.run_sql(&format!("ALTER FUNCTION {name} RENAME TO no_{name}")).await;
@@ -216,6 +218,8 @@ async fn an_excluded_row_stays_excluded(mut fixture: Fixture) -> ScenarioResult 
     expect_first_deliveries(&relay, &[2]).await
 }
 
+/// Without `seq` and `xid`, the relay refuses to start, and prints the SQL that restores them.
+/// Event 1 is written before that SQL runs, and must still be sent before event 2.
 async fn unprocessed_rows_come_first_after_the_fix_restores_the_polling_columns(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -83,6 +83,7 @@ async fn a_pending_reshard_can_be_cancelled(server: Server) {
     fixture.reshard(&old).await;
     assert_eq!(fixture.slots_publications_and_states().await, before);
     let _relays = old.start_all_and_wait().await;
+    // Wait for event 1, which shows that the old set still delivers.
     Reader::new(&fixture.topics).read_count(1);
 }
 
@@ -162,6 +163,7 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let terminate_walsender = format!(
         "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{name}'"
     );
+    // The relay's preflight connects under the application name `pgoutbox check`.
     let is_blocked_in_preflight =
         "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";

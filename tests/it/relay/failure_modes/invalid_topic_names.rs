@@ -46,7 +46,8 @@ async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
     }
 
     let mut relay = Relay::streaming(&fixture.settings).await;
-    // Events 0 to 3 have the illegal names, and events 10 to 12 the legal ones.
+    // Events 0 to 3 have the illegal names, and events 10 to 12 the legal ones. None waits for
+    // another, because the aggregate type is part of the ordering key.
     for (n, suffix) in (0..).zip(illegal) {
         fixture.database.insert(suffix, KEY, n).await;
     }
@@ -163,6 +164,7 @@ async fn colliding_topic_names_are_not_merged(server: Server) {
         })
         .await;
 
+    // Once the colliding topic is gone, `a_b` can be created, and must receive event 1.
     fixture.topics.delete("a.b").await;
     fixture.topics.create("a_b", /* partitions */ 1, /* replicas */ 1, &[]).await;
     fixture.assert_delivered("a_b", &[1]);

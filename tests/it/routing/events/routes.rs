@@ -40,6 +40,7 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
         (1, 'payment', 'k', 'paid', 'v', 'acme', 'eu'), (2, 'payment', 'k', 'paid', 'v', NULL, 'ch'),
         (3, 'payment', 'k', 'order_paid', 'v', 't', 'us'), (4, 'x', 'k', 'order_made', 'v', 't', 'eu'),
         (5, 'x', 'k', 'reorder_made', 'v', 't', 'eu'), (6, 'payment', 'k', 'paid', 'v', 't', NULL)";
+    // The six records are returned in the order of their topics and event IDs.
     let records = fixture.insert_and_read(insert, 6).await;
     let topics_ids_and_keys: Vec<_> = records
         .iter()
@@ -71,6 +72,7 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
     ] {
         assert_eq!(paid.header(name), value, "{name}");
     }
+    // The exact LSN is unknown, but its text has the form `0/16B3748`.
     assert!(paid.header("lsn").unwrap().contains('/'));
     let (_, tenant) = without_tenant.headers.iter().find(|(name, _)| name == "tenant").unwrap();
     assert_eq!(*tenant, None, "a NULL column is a null header");
@@ -97,6 +99,7 @@ async fn an_unmatched_event_halts_a_relay_that_does_not_park(server: Server) {
     fixture.database.sql().run(INSERT_ORDERS_AND_PAYMENT).await;
     fixture.relay.wait_state("halted").await;
     let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
+    // The reason names the payment's event ID, and says that no route matches it.
     assert!(reason.contains("`2`") && reason.contains("route"), "{reason}");
 
     // The transaction must stay unconfirmed through the next two standby status updates that the

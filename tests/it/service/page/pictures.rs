@@ -106,6 +106,7 @@ fn status_on_terminal(settings: &Settings) -> String {
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let shell =
         format!("stty columns 118 && '{}' status --url {url}", env!("CARGO_BIN_EXE_pgoutbox"));
+    // util-linux's `script` runs the command on a pseudo-terminal, whose width `stty` sets.
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", &shell, "/dev/null"]).env_remove("NO_COLOR");
     let output = script.output().unwrap();

@@ -75,6 +75,7 @@ impl Call {
             session_token: header("x-amz-security-token").to_owned(),
             entries: Vec::new(),
         };
+        // Only a request to SQS has the header `x-amz-target`.
         if call.action.is_empty() {
             call.read_sns_form(body);
         } else {
@@ -138,8 +139,8 @@ impl Call {
         }
     }
 
-    /// Returns the response to a call that asks for a queue's URL, or for attributes. A topic has
-    /// no subscriptions.
+    /// Returns the response to a call that asks for a queue's URL, or for attributes. For a topic,
+    /// the response reports no subscriptions.
     pub(super) fn lookup_response(&self) -> String {
         let is_fifo = self.destination.ends_with(".fifo");
         match self.service {

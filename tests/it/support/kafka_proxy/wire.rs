@@ -46,7 +46,7 @@ pub(super) fn restrict_api_versions(
     max_produce_version: i16,
 ) -> Vec<u8> {
     let correlation_id = response.get_i32();
-    assert_eq!(response.get_i16(), 0, "the error code");
+    assert_eq!(response.get_i16(), 0, "the broker has answered with an error");
     // A compact array starts with its length plus one, as a variable-length integer.
     let api_count = response.get_u8() - 1;
     assert!(api_count < 127, "the number of APIs must fit in one byte");
@@ -73,6 +73,7 @@ pub(super) fn restrict_api_versions(
     restricted.put_i16(Code::NoError as i16);
     restricted.put_u8(offered_count + 1);
     restricted.put_slice(&apis);
+    // Copy the fields after the array unchanged.
     restricted.put_slice(response);
     restricted
 }
@@ -81,7 +82,7 @@ pub(super) fn restrict_api_versions(
 pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
     let mut fields: &[u8] = response;
     let _correlation_id = fields.get_i32();
-    assert_eq!(fields.get_u8(), 0, "the number of tagged fields");
+    assert_eq!(fields.get_u8(), 0, "the response has unexpected tagged fields");
     let _throttle_time_ms = fields.get_i32();
     for _ in 0..get_compact_length(&mut fields) {
         let _broker_id = fields.get_i32();
@@ -90,7 +91,7 @@ pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
         let _port = fields.get_i32();
         let rack_length = get_compact_length(&mut fields);
         fields.advance(rack_length);
-        assert_eq!(fields.get_u8(), 0, "the number of tagged fields");
+        assert_eq!(fields.get_u8(), 0, "the response has unexpected tagged fields");
     }
     let id_length = get_compact_length(&mut fields);
 
@@ -104,7 +105,7 @@ pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
 pub(super) fn deny_broker_settings(request: &[u8]) -> Option<Vec<u8>> {
     let mut fields = request;
     let _api_key = fields.get_i16();
-    assert_eq!(fields.get_i16(), 1, "the version");
+    assert_eq!(fields.get_i16(), 1, "the request has an unsupported version");
     let _correlation_id = fields.get_i32();
     let _client_id = get_string(&mut fields);
     let _resource_count = fields.get_i32();
