@@ -218,8 +218,8 @@ pub fn main() -> ExitCode {
 
     let matches = help::with_grouped_commands(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // A trial and the text report of `check` log less by default, because a person reads their own
-    // output instead.
+    // A trial and the text report of `check` log less by default, because they print output of
+    // their own for a person to read.
     let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_trial());
     let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
     report_outcome(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {

@@ -150,6 +150,7 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     let began = Instant::now();
     let mut delays = Vec::new();
     while began.elapsed() < OBSERVATION_PERIOD {
+        // Events for the hanging destination keep arriving between the healthy ones.
         deployment.insert("ill", 10).await;
         delays.push(deployment.time_healthy_events(1).await);
         sleep(Duration::from_millis(100)).await;

@@ -102,8 +102,8 @@ impl Rename {
         })
     }
 
-    /// Describes this rule as text, for inclusion in [`super::TemplateText::stable_encoding`]. The
-    /// format must therefore never change.
+    /// Describes this rule as text, for inclusion in [`super::TemplateText::stable_encoding`]. A
+    /// resend stores hashes of that text, so the format must never change.
     pub(super) fn stable_encoding(&self) -> String {
         let pieces = self.replacement.iter().map(|piece| match piece {
             ReplacementPiece::Literal(text) => format!("Literal({text:?})"),

@@ -249,7 +249,7 @@ pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, Config
     if let Some(fields) = fields {
         sharding.column = fields.read("column", Field::non_empty_text)?;
     }
-    // With PostgreSQL, the index is added to the HTTP port even if it comes from the file.
+    // With PostgreSQL, even an index from the file is added to the HTTP port.
     sharding.port_offset = sharding.own_shard.index;
     Ok(sharding)
 }

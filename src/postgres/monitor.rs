@@ -25,7 +25,7 @@
 //! | `forecast` | Extrapolates when the retained WAL will have used up a given space |
 //! | `exhaustion` | Makes the forecasts for the slot, the WAL volume and parking |
 //! | `silence` | Detects a relay that receives nothing although the WAL grows |
-//! | `idle` | Keeps a slot without a reader from `idle_replication_slot_timeout` |
+//! | `idle` | Protects a slot that has no reader against `idle_replication_slot_timeout` |
 //! | `archiver` | Determines how far the WAL is archived |
 //! | `listing` | Lists `pg_wal`, on servers that allow it |
 //! | `spill` | Measures the files to which logical decoding spills large transactions |
@@ -287,8 +287,8 @@ impl Monitor {
             }
             // The report keeps its last values, whose timestamp shows how old they are.
             self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
-            // A change of state suggests that the server is back, and the other instances then need
-            // this instance's entry.
+            // The backoff ends early if the relay's state changes. That suggests that the server is
+            // back, and the other instances then need this instance's entry.
             let mut relay = target.relay.clone();
             let state = relay.borrow().state.name();
             let delay = RECONNECT_BACKOFF.jittered_delay(failures);
@@ -358,8 +358,8 @@ impl Monitor {
                 continue;
             }
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
-            // Samples keep a slot without a reader from the server's idle timeout, so that timeout
-            // can require the next one before the next tick.
+            // Sampling also protects a slot that has no reader against the server's idle timeout.
+            // If that timeout is short, the next sample is therefore due before the next tick.
             let max_delay = idle::max_sample_delay(&self.reports.borrow());
             let next_sample = async {
                 tokio::select! {
@@ -421,8 +421,8 @@ impl Monitor {
             ..SlotReport::default()
         });
 
-        // After a switch to polling, the relay's slot may still hold undelivered events. Keep it
-        // from the server's idle timeout while the relay is not reading it.
+        // After a switch to polling, the relay's slot may still hold undelivered events. Protect it
+        // against the server's idle timeout while the relay is not reading it.
         let is_delivering = target.relay.borrow().state == State::Streaming;
         if !is_delivering && let Some(slot) = &config.source.slot {
             Box::pin(idle::keep_undrained_slot(session, slot)).await?;

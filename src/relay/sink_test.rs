@@ -57,8 +57,9 @@ async fn test_when_needed(
     let mut reference_interval = interval;
     loop {
         // `before` and `after` are the other instances' entries at the start and the end of a test.
-        // A fit instance counts as worse only if another one already lacked its fault at the start,
-        // because the other may just be the first to notice the end of an outage.
+        // An instance with `Fitness::Fit` becomes worse only if another one already lacked its
+        // fault at the start. A fault that the other loses during the test may just be an outage
+        // whose end it has noticed first.
         let before = rosters.borrow_and_update().others.clone();
         let is_waiting = *roles.borrow_and_update() == StreamRole::Waiting;
         if !instances.test_history().needs_test(&before, is_waiting) {

@@ -90,6 +90,7 @@ pub fn run_walk(
 
     let Err(error) = result else {
         println!("seed {seed} passed: {} actions, {} events", walk.step, walk.events.len());
+        // Dropping the walk stops its processes, which write to `logs`.
         drop(walk);
         return Ok(fs::remove_dir_all(logs)?);
     };

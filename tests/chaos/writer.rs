@@ -140,6 +140,7 @@ impl Walk<'_> {
              {record_time});"
         );
         if event.kind == Kind::Deleted {
+            // The event type includes the event's number, so it selects only this row.
             sql += &format!("DELETE FROM {name} WHERE event_type = '{event_type}';");
         }
         sql

@@ -123,6 +123,7 @@ async fn the_kafka_reader_distinguishes_null_from_empty() {
         [(None, bytes("a")), (bytes(""), None), (bytes("k"), bytes("")), (bytes("k"), bytes("b"))];
     assert_eq!(seen, expected);
     assert_eq!(reader.read_to_end().len(), 4);
+    // This tests `delete`, which returns only once the broker reports the topic as unknown.
     topics.delete("order").await;
 }
 

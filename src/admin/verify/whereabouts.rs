@@ -38,7 +38,8 @@ pub(super) enum Whereabouts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClusterMatch {
     Same,
-    /// The receipt names no cluster, or the same broker addresses now lead to another one.
+    /// The receipt names no cluster, the connected cluster has reported no ID, or the same broker
+    /// addresses now lead to another cluster.
     Uncertain,
 }
 
@@ -135,7 +136,8 @@ impl ConnectedClusters {
         }
 
         // A cluster that was erased and rebuilt has a new ID at the same addresses. That loss of
-        // events must not be mistaken for a planned move to another cluster.
+        // events must not be mistaken for a planned move to another cluster. A cluster that has
+        // reported no ID cannot be ruled out either.
         let may_be_rebuilt = |cluster: &ConnectedCluster| {
             cluster
                 .identity

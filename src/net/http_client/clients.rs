@@ -85,8 +85,8 @@ impl ServerClients {
             content_hash: content_hash(files),
         };
         let mut cache = CACHE.lock();
-        // This frees unused clients. It also ends their TLS sessions, which could be resumed
-        // without verifying the server again.
+        // All clients expire, which frees the unused ones. It also ends their TLS sessions, which
+        // could otherwise be resumed without verifying the server again.
         cache.retain(|(_, clients)| clients.built_at.elapsed() < MAX_AGE);
         if let Some((_, clients)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
             return Ok(Arc::clone(clients));

@@ -37,9 +37,9 @@ pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.
 ///
 /// - `format`: the relay row has its version in the column `format`, and the state row in the JSON
 ///   of the column `polled`.
-/// - `awaits_grants`: the relay has not run since the tables were migrated, and may not insert into
-///   `pgoutbox.parked`. A run would have raised its `epoch` above 0, or stored progress in
-///   `published_to`.
+/// - `awaits_grants`: the relay has not run since the tables were migrated, and lacks the privilege
+///   to insert into `pgoutbox.parked`. A run would have raised its `epoch` above 0, or stored
+///   progress in `published_to`.
 const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,

@@ -244,8 +244,8 @@ fn resend_command(catalog: &Catalog, since: Option<&str>) -> String {
         .tables
         .values()
         .any(|table| table.order_column.is_none() && table.created_at_sql().is_none());
-    // `resend` normally adds the later events of each key, which requires an order. `--only` does
-    // without them.
+    // `resend` normally adds the later events of each key, which requires an order. `--only` leaves
+    // those events out.
     if is_unordered && since.is_none() {
         arguments.push("--only");
     }

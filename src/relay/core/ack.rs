@@ -351,11 +351,13 @@ mod tests {
     }
 
     proptest! {
-        /// The model keeps the whole history, and recomputes the confirmed position from it after each step.
+        /// The model keeps the whole history, and recomputes the confirmed position from it after
+        /// each step.
         #[test]
         fn generated_histories_agree_with_the_model(steps in steps()) {
             let mut acks = AckTracker::new(at(1));
-            // Each event has `None` while it is unsettled, and then its barrier, which is 0 if it was delivered.
+            // Each event has `None` while it is unsettled, and then its barrier, which is 0 if it
+            // was delivered.
             let mut settled = Vec::<Option<u64>>::new();
             // Each entry has the number of events before a position, and that position.
             let mut positions = Vec::<(usize, u64)>::new();

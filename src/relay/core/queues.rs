@@ -118,7 +118,7 @@ pub struct Queues {
     /// an entry in `keys`, because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
-    /// The copies of events in memory, by sequence number.
+    /// The stored copies of the events that are also in memory, by each event's sequence number.
     copies: HashMap<u64, StoredCopy, FixedState>,
     /// The keys in [`KeyState::Due`], in the order in which to retry them.
     due: VecDeque<QueueId>,
@@ -188,7 +188,7 @@ impl Queues {
             || !self.retries.removing.is_empty()
     }
 
-    /// Holds an event that was not attempted. If its key is not blocked yet, it joins `group`.
+    /// Holds an event that was not attempted. If its key is not blocked yet, the key joins `group`.
     pub fn hold_behind(&mut self, id: QueueId, event: HeldEvent, group: GroupId) {
         if !self.keys.contains_key(&id) {
             self.transition(id, group, KeyState::Waiting);

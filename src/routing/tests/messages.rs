@@ -92,7 +92,8 @@ fn the_text_and_json_filters_choose_how_the_payload_is_embedded() {
     assert_eq!(string(Some(r#"{"a": 1}"#)), r#""{\"a\": 1}""#);
     assert_eq!(string(None), "null");
 
-    // A value whose column is missing is an error, and does not fall back to the payload.
+    // A `value` setting that names a missing column is an error, and does not fall back to the
+    // payload.
     let reason = routing_error("value: '${gone}'", (TEXT, Some("x")), NULL_TEXT);
     assert_eq!(
         reason, "table `public.outbox` has no column `gone`",
@@ -249,19 +250,21 @@ fn a_binary_cloudevent_has_its_attributes_in_headers() {
 
 #[test]
 fn the_content_type_header_is_recognized_in_any_letter_case() {
+    // This is one byte more than the 255 that fit into AMQP's `content-type` property.
     let too_long = format!("a/{}", "b".repeat(254));
     let from_value = "headers: {Content-Type: '${x}'}";
     for (route, x, expected) in [
         (from_value, Some("a/b; charset=utf-8"), "a/b; charset=utf-8"),
         ("headers_from: x", Some(r#"{"CONTENT-TYPE": "a/b"}"#), "a/b"),
-        // The lowercase name takes precedence, and otherwise the route's header does.
+        // The lowercase name takes precedence. Among other spellings, `headers` takes precedence
+        // over `headers_from`.
         ("headers: {Content-Type: a/b, content-type: c/d}", None, "c/d"),
         (
             "headers: {Content-Type: a/b}, headers_from: x",
             Some(r#"{"CONTENT-TYPE": "c/d"}"#),
             "a/b",
         ),
-        // A value that is no media type is only a header.
+        // A value that is no media type is ignored, so the payload's own type applies.
         (from_value, None, "text/plain"),
         (from_value, Some(""), "text/plain"),
         (from_value, Some(r#""a/b""#), "text/plain"),

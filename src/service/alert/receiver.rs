@@ -261,6 +261,7 @@ mod tests {
         );
         assert!(due_alerts(&both_firing, &both_firing, NO_REPEAT, Webhook).is_empty());
 
+        // `b` has a new value, which alone does not make it due.
         let a_resolved = latest([resolved_alert("a"), Alert { value: 12.0, ..firing_alert("b") }]);
         assert_eq!(
             names_and_states(&due_alerts(&a_resolved, &both_firing, NO_REPEAT, Webhook)),

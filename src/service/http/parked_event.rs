@@ -42,10 +42,11 @@ async fn read_parked_events(
         let id = id.ok_or_else(|| {
             Failure::configuration("`id` is missing").fix("request `/parked/event?id=ID`")
         })?;
+        // Lookups run one at a time, because each opens a database connection.
         let _guard = endpoint.lookup_lock.lock().await;
-        // The event may still be held in memory, so `ParkedTable::open` first awaits this request,
-        // which makes the relay store such events. The relay gets a quarter of the time
-        // limit. The parking table is read even if the request fails.
+        // The event may still be held in memory, so `ParkedTable::open` first awaits `refresh`,
+        // which makes the relay store such events. The relay gets a quarter of the time limit. The
+        // parking table is read even if the refresh fails.
         let refresh = async {
             drop(
                 timeout(LOOKUP_TIMEOUT / 4, status.requests.send_request(ParkedRequest::Refresh))

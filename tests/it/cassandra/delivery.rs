@@ -80,6 +80,8 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
     // Extract the broker's port from a URL of the form `amqp://user:password@host:port/vhost`.
     let port = url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
     let proxy = Proxy::start(port).await;
+    // Event 2 is inserted while the relay runs. With the long `delay` and these sweeps, the relay
+    // finds it even if that insert is slow.
     let settings = fixture.settings_with_source_option("sweeps", json!(["1s", "5s", "20s"]));
     let settings = settings
         .with(
@@ -131,8 +133,8 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     let mut fixture = Fixture::new().await;
-    // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has its key, and event 3 only
-    // shares its partition.
+    // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has the same key as event 1,
+    // and event 3 only shares their partition. The first relay stops before any sweep.
     let late = OutboxRow::aged(1, 0, 90);
     fixture.insert(2, 0).await;
     let last = fixture.insert(3, 4).await;
@@ -197,7 +199,7 @@ async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
     let first = &fixture.reader.records()[0];
     assert_eq!((first.key.as_deref(), first.header("n")), (Some(&b"17"[..]), Some("1")));
 
-    // Only the newest row is younger than 30 minutes.
+    // `clean` must also work on this table. Only the newest row is younger than 30 minutes.
     let count = async || {
         let (row_count,) =
             fixture.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0];
@@ -259,6 +261,8 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
     relay.terminate().await;
     fixture.keyspace.insert(late).await;
 
+    // The lease is long so that it does not expire on a busy machine, which would start a new
+    // session.
     let mut relay = Relay::streaming(
         &fixture.settings_with_source_option("sweeps", "1s").with("source.cassandra.lease", "60s"),
     )

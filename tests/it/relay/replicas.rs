@@ -14,7 +14,7 @@
 //! and the other, the *request row*, holds a request that a standby forwards.
 //!
 //! Orders go to a webhook, and invoices are parked, because no route matches them. To tell which
-//! configuration has delivered an event, a test gives each configuration its own request path.
+//! configuration has delivered an event, a test gives each configuration its own URL path.
 
 /// Registers each `async fn name(server: Server, mode: Mode)` as the tests `name::wal` and
 /// `name::polling`. The PostgreSQL version is chosen as by `on_postgres!`.
@@ -101,7 +101,7 @@ impl Fixture {
         Self { settings, receiver, database }
     }
 
-    /// Returns the settings with which the orders are sent to the request path `path`.
+    /// Returns the settings with which the orders are sent to the URL path `path`.
     fn settings_with_path(&self, path: &str) -> Settings {
         self.settings.clone().with("routes.0.path", path)
     }
@@ -113,13 +113,13 @@ impl Fixture {
         (active, standby)
     }
 
-    /// Commits the order `n`, and returns the request path at which it arrives.
+    /// Commits the order `n`, and returns the URL path at which it arrives.
     async fn deliver_order(&self, n: u32) -> String {
         self.database.insert("order", "a", n).await;
         self.wait_for_path_of(n).await
     }
 
-    /// Waits for the event `n`, and returns the request path at which it arrived first.
+    /// Waits for the event `n`, and returns the URL path at which it arrived first.
     async fn wait_for_path_of(&self, n: u32) -> String {
         wait_until(&format!("event {n}"), async || {
             let (_, path) = self.arrivals().into_iter().find(|(number, _)| *number == n)?;
@@ -234,7 +234,7 @@ impl Instance {
         }
     }
 
-    /// Writes `settings` to this instance's file, but keeps its HTTP port.
+    /// Writes `settings` to this instance's configuration file, but keeps its HTTP port.
     fn rewrite_config(&mut self, settings: &Settings) {
         let address = format!("127.0.0.1:{}", self.settings.http_port());
         self.settings = settings.clone().with("http.listen", address);

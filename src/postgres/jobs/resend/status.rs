@@ -10,12 +10,13 @@ use crate::postgres::store::resend_job::ResendJob;
 use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::unit::counted;
 
-/// How many entries a message names.
+/// How many incomplete keys a message describes as examples.
 const MAX_EXAMPLES: usize = 3;
 
 /// One shard's part of a resend that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenResend {
+    /// How many events the resend has to send in total.
     pub events: u64,
     pub sent: u64,
     pub is_canceled: bool,
@@ -32,7 +33,7 @@ impl OpenResend {
         }
         Some(Self {
             // A resend also repeats the events that are written to its keys while it runs, so it
-            // can exceed its plan.
+            // can send more than were counted when it was requested.
             events: job.events.max(job.progress.sent),
             sent: job.progress.sent,
             is_canceled: job.is_canceled,

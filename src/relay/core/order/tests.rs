@@ -2,7 +2,8 @@
 //! histories.
 //!
 //! `reset` returns the number of deliveries that were in flight, and `next_due` is the end of the
-//! earliest pause of a lane.
+//! earliest pause of a lane. After a reset with `Pace::OneByOne`, each lane has at most one event
+//! in flight.
 //!
 //! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery
 //! ID.
@@ -93,6 +94,7 @@ fn a_reset_sends_the_unsettled_again_in_order() {
     assert_eq!(send_ready(&mut order), [1, 2, 3]);
     order.settle(DeliveryId(2), ACKNOWLEDGED, now);
     assert_eq!(order.reset(Pace::Normal, now), 2);
+    // The reset restarts the slow start, so event 3 waits until event 1 is acknowledged.
     assert_eq!(send_ready(&mut order), [1]);
     order.settle(DeliveryId(1), ACKNOWLEDGED, now);
     assert_eq!(send_ready(&mut order), [3]);
@@ -243,6 +245,7 @@ fn a_window_reservation_is_freed_when_its_last_event_is_settled() {
         order.push(reservation.clone(), LANE, OPEN, now);
         order.push(reservation, LANE, OPEN, now);
     }
+    // The second buffer is freed first, because its deliveries are settled first.
     for (id, buffers_left) in [(2, 2), (3, 1), (1, 1), (0, 0)] {
         order.settle(DeliveryId(id), ACKNOWLEDGED, now);
         assert_eq!(
@@ -307,6 +310,7 @@ fn a_returned_delivery_pauses_only_its_own_lane() {
     order.resume_due_lanes(now + BACKOFF / 2);
     assert_eq!(send_ready(&mut order), [] as [u64; 0]);
     order.resume_due_lanes(now + BACKOFF);
+    // The returned event 0 is sent again before the later event 1 of its lane.
     assert_eq!(send_ready(&mut order), [0], "before what is later");
     assert_eq!(order.next_due(), None);
     order.settle(DeliveryId(0), ACKNOWLEDGED, now);
@@ -433,9 +437,10 @@ fn pace(one_by_one: bool) -> Pace {
 }
 
 proptest! {
-    /// The broker acknowledges in any order, and the sink resets at any time. An event must be sent only when all
-    /// earlier ones of its lane are settled or in flight. A lane without an acknowledgement must have at most one event
-    /// in flight. In the end, every event must be settled.
+    /// The broker acknowledges in any order, and the sink resets at any time. An event must be sent
+    /// only when all earlier ones of its lane are settled or in flight. A lane without an
+    /// acknowledgement must have at most one event in flight. In the end, every event must be
+    /// settled.
     #[test]
     fn a_lane_never_overtakes_itself(steps in prop::collection::vec(step(), 0..200)) {
         let (mut order, now) = slow_start_queue();
@@ -481,7 +486,8 @@ proptest! {
                     prop_assert!(settled.contains(other) || in_flight.contains(other), "{other} < {id}");
                 }
                 let in_flight_in_lane = in_flight.iter().filter(|other| lane_of[other] == lane).count();
-                // A lane is "cold" until its first acknowledgement since the start or the last reset.
+                // A lane is "cold" until its first acknowledgement since the start or the last
+                // reset.
                 if !acknowledged_lanes.contains(&lane) {
                     prop_assert_eq!(in_flight_in_lane, 0, "a second one in a cold lane");
                 }
@@ -616,9 +622,10 @@ impl Broker {
 }
 
 proptest! {
-    /// The broker acknowledges and returns deliveries in any order, loses its connection and runs out of room. With a
-    /// limit of one, an event must be sent only when all earlier ones of its lane are settled. No lane may exceed its
-    /// limit or send during a pause. In the end, every event must be acknowledged.
+    /// The broker acknowledges and returns deliveries in any order, loses its connection and runs
+    /// out of room. With a limit of one, an event must be sent only when all earlier ones of its
+    /// lane are settled. No lane may exceed its limit or send during a pause. In the end, every
+    /// event must be acknowledged.
     #[test]
     fn a_returned_delivery_is_never_overtaken(
         limit in 1usize..4,

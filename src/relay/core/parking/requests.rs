@@ -83,6 +83,8 @@ impl Parker {
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
+                // From now on, intake must not repeat a backfilled event, which may be among the
+                // skipped ones.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
@@ -147,7 +149,7 @@ impl Parker {
         {
             pending.flush_deadline = None;
             // A skip also applies to selected events that are still in memory. `filter.held` lists
-            // them for the later phases.
+            // them for the store and for `complete_request`.
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
                 let selected = self
                     .queues
@@ -225,6 +227,7 @@ impl Parker {
         // event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
+        // `answer` repeats the two counts, because a released log field must not disappear.
         info!(events, keys, ?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.log_activity(
             Tone::Plain,
@@ -319,7 +322,8 @@ impl Parker {
     ) -> Vec<Place> {
         self.must_reconcile = false;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
-        // If the store gives no barrier, position zero takes its place, so that there is no wait.
+        // `content.kept` lists the stored events that the source may deliver again. If the store
+        // gives no barrier, position zero takes its place, so that there is no wait.
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
 
@@ -343,6 +347,8 @@ impl Parker {
                 // A held event's copy is normally deleted when the event is settled. That row now
                 // records the skip, so it must stay.
                 self.queues.keep_stored_row(event.number);
+                // The reply looks up the events in doubt by place, and this event's place may have
+                // changed since it was sent.
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }

@@ -139,8 +139,8 @@ impl FailureGroup {
             return if is_probe_due { self.probes_per_backoff() } else { 0 };
         }
         match self.cause.failure.scope() {
-            // All untried keys may be retried. The others may be at fault, so each needs an early
-            // retry.
+            // All untried keys may be retried. A key that has failed may itself be at fault, so it
+            // needs an early retry.
             FailureScope::Unknown => {
                 let allowed = self.waiting.untried_count() + self.early_retries;
                 // An idle group always retries one key, so that it keeps making progress.
@@ -155,7 +155,8 @@ impl FailureGroup {
     /// backoff.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
-            // A key whose events were only held in memory leaves the group while they are retried. Adding the running retries counts it.
+            // A key whose events were only held in memory leaves the group while they are retried.
+            // Adding the running retries counts it.
             && self.key_count + self.running_retries > self.probes_per_backoff()
     }
 
@@ -362,6 +363,7 @@ impl FailureGroups {
             .filter(|(_, group)| !group.cause.is_schema_wait() && !group.cause.is_pause());
         for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
+            // `was` repeats `failure`, because a released log field must not disappear.
             info!(destination, %failure, was = %failure, "delivery failure resolved");
         }
         self.by_cause.retain(|_, id| self.all.contains_key(id));

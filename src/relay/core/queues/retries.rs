@@ -109,8 +109,8 @@ impl Queues {
             let Some((id, key)) = self.key_of_retry(retry) else { continue };
             let Some(StoredPage { first, .. }) = self.current_page(&key) else { continue };
             let page = pages.remove(&first);
-            // An empty page means that its first event was deleted from the store, although the key
-            // may have others.
+            // The store finds a queue by its row at `first`. If that row was deleted, the page is
+            // therefore empty, although the key may have other stored events.
             let is_stale = page.as_ref().is_some_and(|page| page.events.is_empty());
 
             // The page must not overtake an earlier event that was rejected and held during the
@@ -144,6 +144,8 @@ impl Queues {
     /// event must wait for an earlier one of its key that is held or has no route.
     fn accept_page(&mut self, id: QueueId, retry: RetryId, page: ParkedPage) -> Vec<ParkedEvent> {
         let ParkedPage { first, mut events, next } = page;
+        // The page starts after the requested place if the event there is still stored but no
+        // longer parked, as after a skip.
         let first = events.first().map_or(first, |it| it.place);
         // Cut the page at the key's first unrouted or held event. `max(first)` keeps the page's
         // first event even if an unrouted event precedes it. That cannot reorder the key:

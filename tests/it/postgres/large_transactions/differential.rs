@@ -46,8 +46,9 @@ const SEQUENCES: [&str; 9] = [
     "BEGIN; BULK; >EVENT; BULK; PREPARE TRANSACTION 'a'; >EVENT; COMMIT PREPARED 'a'",
 ];
 
-/// The abbreviations that a sequence may use, and their SQL. The table `other` is no outbox, and
-/// `BULK` writes enough to it to make its transaction large.
+/// The abbreviations that a sequence may use, and their SQL. `EVENT` writes to the outbox's
+/// partition `first`. The table `other` is no outbox, and `BULK` writes enough to it to make its
+/// transaction large.
 const ABBREVIATIONS: [(&str, &str); 10] = [
     ("BULK", BULK_INSERT),
     ("WRITE", "INSERT INTO other VALUES (1)"),
@@ -88,7 +89,7 @@ struct ComparedRelay {
 
 impl ComparedRelay {
     /// Kills the process, saves its results, and starts a new one, which begins with protocol 2
-    /// again if it streams.
+    /// again, except for the relay `spill`.
     fn kill_and_restart(&mut self) {
         self.relay.kill();
         self.fallbacks += self.relay.whole_log().matches(FALLBACK_LOG_MESSAGE).count();
@@ -138,9 +139,10 @@ async fn both_protocols_give_the_same_records(server: Server) {
     for (round, sequence) in SEQUENCES.map(str::to_owned).into_iter().chain(seeded).enumerate() {
         run_round(&database, &mut relays, round, &sequence).await;
     }
-    // The comparison is meaningful only if each streaming relay has fallen back several times.
+    // The comparison is meaningful only if each relay that uses protocol 2 has fallen back several
+    // times.
     let [_reference, streaming_relays @ ..] = &relays;
-    assert!(streaming_relays.iter().all(|relay| relay.fallbacks >= 5));
+    assert!(streaming_relays.iter().all(|relay| relay.fallbacks >= 5), "too few fallbacks");
 }
 
 /// Runs one sequence, and asserts that all relays deliver the same records.
@@ -156,7 +158,7 @@ async fn run_round(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))
     .await;
-    // The previous round may have restarted relays. This also waits until all of them are streaming
+    // The previous round may have restarted relays. This also waits until all of them deliver
     // again.
     assert_same_records(sql, relays, "a restart").await;
 

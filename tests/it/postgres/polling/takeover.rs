@@ -1,5 +1,5 @@
 //! Tests that only one instance of a relay polls at a time, and that a standby instance takes over
-//! if it stops or hangs.
+//! if the active one stops or hangs.
 //!
 //! The active instance reports the state `streaming`, even though it polls. It holds a lease in the
 //! database, which expires if the instance hangs.
@@ -46,6 +46,7 @@ async fn a_relay_that_hangs_is_replaced(server: Server) {
     second.wait_state("standby").await;
     outbox.database.insert("order", "a", 1).await;
     second.wait_state("streaming").await;
+    // Wait until the replacement has delivered the event.
     Reader::new(&outbox.topics).read_count(1);
     first.signal("CONT");
     first.wait_state("standby").await;

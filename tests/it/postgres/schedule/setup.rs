@@ -30,7 +30,7 @@ async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: 
             &fixture.run_command("init", &["--print", "--migration", "--schedule-only"]).unwrap(),
         )
         .await;
-    fixture.add_events("a", "0").await;
+    fixture.add_events("a", /* delay */ "0").await;
     fixture.init().unwrap();
     assert_eq!(wait_for_event_types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }
@@ -57,9 +57,10 @@ async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server:
 
 async fn a_schedule_belongs_to_one_outbox(server: Server) {
     let mut fixture = Fixture::initialized(server).await;
-    fixture.add_events("a", "0").await;
+    fixture.add_events("a", /* delay */ "0").await;
 
-    // Another outbox, `events`, cannot use the schedule table of `outbox`.
+    // Another outbox, `events`, cannot use the schedule table of `outbox`. `init` succeeds but
+    // reports that, and `wait` fails.
     let tables =
         serde_json::json!([{"table": "public.events", "schedule": {"table": "scheduled_outbox"}}]);
     fixture.settings = fixture.settings.with("source.postgres.tables", tables);

@@ -85,6 +85,7 @@ async fn replication_through_a_pooler_is_refused(server: Server) {
     assert!(errors[0].contains(&expected_error), "{errors:?}");
     let fix = findings.expect_finding_and_get_fix("error", &[&expected_error]);
     assert!(fix.contains("the PostgreSQL host and port"), "{fix}");
+    // Only one finding reports the pooler.
     assert_eq!(errors.iter().filter(|it| it.contains(&pooler_address)).count(), 1, "{errors:?}");
 
     let output = tokio::task::spawn_blocking(move || Relay::command(&settings, "run", &[]));

@@ -26,6 +26,7 @@ async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
         let write_event_among_messages = async |n| {
             emit_heartbeats(&database).await;
             let sql = database.sql();
+            // Write both kinds of message in one transaction, which is then rolled back.
             sql.run("BEGIN; SELECT pg_logical_emit_message(false, 'app', 'rolled back')").await;
             sql.run("SELECT pg_logical_emit_message(true, 'app', 'rolled back'); ROLLBACK").await;
             database.insert("order", "a", n).await;
@@ -60,6 +61,7 @@ async fn heartbeats_retain_no_wal(server: Server) {
     let postgres = PrivatePostgres::start(server, &limits).await;
     let database = Database::create_on(&postgres.cluster(), /* name hint */ "a35").await;
     database.create_outbox().await;
+    // The short timeout makes the relay send status updates often.
     let settings = Settings::stdout(&database).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;

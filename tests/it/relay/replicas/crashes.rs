@@ -19,8 +19,10 @@ async fn the_request_of_a_dead_standby_expires(server: Server, mode: Mode) {
 
     // The active instance finds the request only after its deadline.
     active.relay.signal("STOP");
+    // The standby dies before it can respond.
     assert_eq!(dying.post_parked(&fixture.skip_request(1).await).await, None);
     assert!(!dying.relay.wait_exit().await.success());
+    // The request row keeps its JSON in the column `polled`. `accept_by` is the deadline.
     let has_expired = "SELECT (polled::jsonb ->> 'accept_by')::timestamptz < clock_timestamp()
                        FROM pgoutbox.relay WHERE slot LIKE '%/request/state'";
     fixture.wait_until_true(has_expired).await;

@@ -22,6 +22,7 @@ async fn credentials_are_refreshed_before_the_service_rejects_them() {
     assert_eq!(first.key_id, "OLD");
 
     process.provide("NEW", "1 day");
+    // Each attempt writes another event, so that the sink keeps sending batches.
     let refreshed = wait_until("a batch with the new credentials", async || {
         outbox.database.insert("order", "a", 1).await;
         server.batches().pop().filter(|batch| batch.key_id == "NEW")
@@ -42,6 +43,7 @@ async fn events_wait_until_rejected_credentials_are_renewed() {
             Answer::Error(403, "ExpiredToken")
         }
     });
+    // With `refused: drop`, the events would be lost if the relay blamed them for the error.
     let mut relay =
         Relay::streaming(&outbox.settings.clone().with("routes.0.refused", "drop")).await;
     outbox.database.insert("order", "a", 0).await;
@@ -51,7 +53,7 @@ async fn events_wait_until_rejected_credentials_are_renewed() {
     process.provide("NEW", "1 day");
     outbox.wait_settled_with_parked([]).await;
     assert_eq!(server.numbers(ORDERS), [0, 1]);
-    assert!(!relay.log().contains("hush"));
+    assert!(!relay.log().contains("hush"), "a secret was logged");
 }
 
 #[tokio::test(flavor = "multi_thread")]

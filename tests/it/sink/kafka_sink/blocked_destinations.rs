@@ -37,7 +37,7 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
             && driver.blocked_code(Some(&replicated)).is_some()
     };
     driver
-        .run_until("the sink's report", |driver| {
+        .run_until("both topics to be blocked", |driver| {
             are_blocked(driver) && driver.in_flight_count() == 0
         })
         .await;
@@ -50,13 +50,14 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     let settled = settled_in_topic(&driver);
     let resets = driver.resets;
     // The first 100 events are settled, and of the second 100 only those of the healthy partition.
-    assert!((101..200).contains(&settled), "the other partition's: {settled}");
+    assert!((101..200).contains(&settled), "wrong number of settled events: {settled}");
 
     // The next hundred events have the same keys, so equally many go to the healthy partition.
     let healthy_per_hundred = settled - 100;
     let expected = settled + healthy_per_hundred;
     driver.push((200..300).map(|number| numbered_event(&topic, number)));
-    driver.run_until("the sink's report", |driver| settled_in_topic(driver) == expected).await;
+    driver.run_until("the healthy events", |driver| settled_in_topic(driver) == expected).await;
+    // The events for the unavailable partition are not in flight, and have caused no reset.
     assert_eq!((driver.in_flight_count(), driver.resets), (0, resets));
 
     broker.restart_second().await;
@@ -90,10 +91,9 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
     driver.run_until_settled().await;
     driver.push([RoutedEvent { key: None, ..numbered_event(&topic, 6) }]);
     driver.run_until_settled().await;
-    // Event 6 is the sixth to be rejected, after events 0 to 4. "It has taken one" means that the
-    // topic has accepted event 5.
+    // Event 6 is the sixth to be rejected, after events 0 to 4.
     let (_, sixth_rejection) = &driver.poison[5];
-    assert_eq!(sixth_rejection.class(), FailureClass::Poison, "it has taken one");
+    assert_eq!(sixth_rejection.class(), FailureClass::Poison, "event 5 has not ended the series");
     driver.stop().await;
 }
 
@@ -102,7 +102,7 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_size_limit_is_tried_immediately_on_request() {
     let broker = Broker::shared();
-    let topic = size_limited_topic(&broker, 1).await;
+    let topic = size_limited_topic(&broker, /* partitions */ 1).await;
     let mut other_sink = setup::start(&broker, &[&topic]).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Park;

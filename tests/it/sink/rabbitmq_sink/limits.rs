@@ -84,7 +84,8 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
     let longest = "x".repeat(MAX_SHORT_STRING_BYTES);
-    // This event has the longest ID, and the largest body that the source reads by default.
+    // This event has the longest ID, and the largest body that the source reads by default. Its
+    // default header `id` is removed.
     let mut largest_event = event("", "order", &longest, None, vec![b'x'; 16 * MIB]);
     largest_event.headers.values.clear();
 
@@ -104,6 +105,7 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.resets), (2, 0), "{:?}", driver.poison);
 
+    // One byte more makes the event poison.
     driver.push([event_with_header(2, &longest, vec![b'x'; max_value_bytes + 1])]);
     driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.poison.len()), (2, 1));

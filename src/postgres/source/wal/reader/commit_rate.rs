@@ -34,8 +34,8 @@ impl CommitRate {
         self.has_new_commit = true;
     }
 
-    /// Chooses the pacing of a read between transactions. It pauses only after a new commit, and if
-    /// commits are frequent.
+    /// Chooses the pacing of a read between transactions. The reader pauses only if there was a new
+    /// commit and commits are frequent.
     pub(super) fn next_read_pacing(&mut self) -> PacingMode {
         if std::mem::take(&mut self.has_new_commit) && self.mean_gap < self.pause {
             PacingMode::Linger(self.pause)
