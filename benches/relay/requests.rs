@@ -63,6 +63,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     // The HTTP client needs a crypto provider. An error means that one is already installed.
     rustls::crypto::ring::default_provider().install_default().ok();
 
+    // Each sink runs with its default concurrency.
     for (kind, concurrency) in [("http", 32), ("nats", 256)] {
         for (distance, round_trip_ms) in DISTANCES {
             let name = format!("{kind}/{distance}");
@@ -135,6 +136,7 @@ pub(crate) async fn run_relay(
         .with("source.postgres.tables", json!([{"table": format!("public.{}", workload.table)}]))
         .with("name", &*slot)
         .with("sinks.out", sink);
+    // The backlog must come from the copied slot, so `--existing skip` prevents a backfill.
     let output = Relay::command(
         &settings,
         "init",

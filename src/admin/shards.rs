@@ -15,6 +15,7 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
     let session =
         connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox status")
             .await?;
+    // This reads the set's stored shards, and fails if their number does not fit the configuration.
     let members = shards::verify_count(&session, &config.source).await?;
     let status = members.status().ok_or_else(|| shards::missing_state_failure(&config.source))?;
 

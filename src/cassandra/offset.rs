@@ -278,7 +278,8 @@ mod tests {
             minute in proptest::option::of(0..40_000_000_i64),
             ticks in 1..LAST_TICK,
         ) {
-            // Keep splitting the part that contains an arbitrary row. That must end within 50 rounds.
+            // Keep splitting the part that contains an arbitrary row. That must end within 50
+            // rounds.
             let row = Offset { ticks, rest: 99 };
             let mut range = (Offset::MIN, Offset::MAX);
             let mut depth = 0;
@@ -288,7 +289,8 @@ mod tests {
                 range = (*before.last().unwrap_or(&range.0), *rest.first().unwrap_or(&range.1));
                 depth += 1;
             }
-            // A split makes eight parts, so only a range of fewer than eight offsets cannot be split.
+            // A split makes eight parts, so only a range of fewer than eight offsets cannot be
+            // split.
             prop_assert!(range.1.ticks == range.0.ticks && range.1.rest - range.0.rest < 8);
         }
 
@@ -297,6 +299,7 @@ mod tests {
             // With a step of 0, the times are equal and the last eight bytes decide.
             let a = Offset { ticks, rest: rests[0] };
             let b = Offset { ticks: ticks + step, rest: rests[1] };
+            // The reference is the `timeuuid` type of the CQL driver.
             let [driver_a, driver_b] = [a, b].map(|it| CqlTimeuuid::from_bytes(it.to_bytes()));
             prop_assert_eq!(a.cmp(&b), driver_a.cmp(&driver_b));
             prop_assert_eq!(driver_a.to_string().parse(), Ok(a));

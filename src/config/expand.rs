@@ -133,7 +133,8 @@ impl<'a> ParseContext<'a> {
     }
 
     /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture
-    /// group becomes a placeholder, with an empty list of filters such as `|lower`.
+    /// group becomes a placeholder. Filters such as `|lower` are not parsed here, so its list of
+    /// filters is empty.
     pub(super) fn expand_replacement(
         &self,
         field: &Field<'_>,
@@ -206,8 +207,8 @@ impl<'a> ParseContext<'a> {
         Ok(parts)
     }
 
-    /// Passes `expansion` through, and adds its size to the file's total. Fails if the total
-    /// exceeds [`MAX_EXPANDED_BYTES`].
+    /// Passes `expansion` through, and adds its size to the configuration's total. Fails if the
+    /// total exceeds [`MAX_EXPANDED_BYTES`].
     fn enforce_size_limit(&self, expansion: Result<String, String>) -> Result<String, String> {
         let text = expansion?;
         self.expanded_bytes.set(self.expanded_bytes.get().saturating_add(text.len()));

@@ -152,6 +152,7 @@ impl Walk<'_> {
     pub fn apply_fixes(&mut self, relay: usize, additional_fixes: &str) -> Result {
         let text = format!("{}\n{additional_fixes}", self.reported_problems(relay));
         self.relays[relay].exit_message.clear();
+        // A fault may block a command, so the timeout is short while there is one.
         let timeout_ms = if self.faults.is_empty() { LONG_TIMEOUT_MS } else { 2000 };
         let is_halted = text.contains("\nhalted");
 
@@ -237,6 +238,7 @@ impl Walk<'_> {
 
     /// Starts missing instances, applies fixes and retries parked events.
     pub fn repair_relay(&mut self, relay: usize) -> Result {
+        // The first round does not run `pgoutbox check`.
         let first_round = 1;
         self.run_repair_round(relay, first_round)
     }
@@ -339,7 +341,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Always fails, and includes the history of the pending events if there are any.
+    /// Always fails. The error reports lost events if `relay` is healthy, and a stuck relay
+    /// otherwise. It includes the history of the pending events if there are any.
     fn fail_as_lost_or_stuck(&mut self, relay: usize) -> Result {
         self.start_missing_instances(relay)?;
         let what = if self.is_healthy(relay)? {

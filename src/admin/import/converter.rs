@@ -100,6 +100,8 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
         .iter()
         .find(|(name, _)| *name == "schemas.enable")
         .map(|(_, setting)| *setting);
+    // A converter's own option overrides Debezium Server's general one. If neither is set, schemas
+    // are enabled.
     let has_schema =
         schemas_enable.or(connector.get("format.schemas.enable")).is_none_or(Setting::is_true);
     let name = match connector.get(&option) {
@@ -302,7 +304,8 @@ fn add_type_modes(connector: &DebeziumConnector, converters: &mut Mapping) {
                 "`{option}` is `{mode}`, but pgoutbox encodes the affected values as for `{default}`."
             )),
             "time.precision.mode" => converters.set("time_precision", mode),
-            // Only `decimal.handling.mode` remains, because the other options support just their default.
+            // Only `decimal.handling.mode` remains, because the other options support just their
+            // default.
             _ => converters.set("decimals", mode),
         }
     }

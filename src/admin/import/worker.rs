@@ -135,6 +135,8 @@ impl Worker {
         }
         if let Some(mechanism) = mechanism {
             set_default("sasl.mechanism", &mechanism);
+            // The Kafka sink's login is converted from JAAS options, so these keys are written in
+            // that form.
             let parts = ["username", "clientId", "scope"].into_iter();
             let parts = parts.filter_map(|key| Some(format!("{key}=\"{}\" ", login(key)?)));
             set_default("sasl.jaas.config", &parts.collect::<String>());

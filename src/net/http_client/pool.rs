@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 /// How long a client is used before it is replaced.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
-/// A failed request replaces the client once it is this old. Without this minimum, one request that
-/// keeps failing would force a new handshake for every other request.
+/// A failed request replaces the client only if the client is at least this old. Otherwise, one
+/// request that keeps failing would force all the other requests to make new handshakes.
 const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;

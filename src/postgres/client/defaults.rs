@@ -187,7 +187,7 @@ mod tests {
         let found =
             with_defaults(pairs(&[("service", "shop"), ("user", "me")]), &environment).unwrap();
         // The pairs are in ascending precedence: one from the environment, two from the service,
-        // and the two explicit ones.
+        // and the two explicit ones. The empty `PGPORT` is ignored.
         let expected =
             [("host", "away"), ("host", "db"), ("user", "u"), ("service", "shop"), ("user", "me")];
         assert_eq!(found, pairs(&expected));

@@ -58,10 +58,12 @@ impl LoginHistory {
         drop(self.last_server.subscribe().wait_for(is_other).await);
     }
 
-    /// Records a rejected password, and returns whether that may be a rotation in progress.
+    /// Records a rejected password, and returns whether that may be a rotation in progress. That
+    /// requires an earlier successful login, and lasts for [`PASSWORD_ROTATION_GRACE`].
     pub(super) fn record_rejection_and_check_rotation(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
         let has_logged_in = self.last_server().is_some();
+        // `max_wait` is unlimited unless a test shortens it.
         has_logged_in && since.elapsed() < PASSWORD_ROTATION_GRACE.min(sabotage::max_wait())
     }
 }

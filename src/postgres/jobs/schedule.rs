@@ -10,7 +10,8 @@
 //! deferred or locked row *blocks* the later rows of its key. A *position* is a pair
 //! `deliver_at, schedule_id` in the table's index.
 //!
-//! All statements are templates, whose `$name$` placeholders `table` and `round` fill in.
+//! All statements are templates. The modules `table` and `round` fill in their `$name$`
+//! placeholders.
 //!
 //! | Module | Responsibility |
 //! |---|---|

@@ -66,6 +66,7 @@ pub enum Message {
     Logical(LogicalMessage),
     /// `O`: names the transaction's replication origin, which the relay ignores.
     Other,
+    /// A message of protocol 2. [`Streamed`] lists the type bytes.
     Streamed(Streamed),
 }
 

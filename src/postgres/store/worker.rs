@@ -5,11 +5,11 @@
 //! Between jobs, it tells the relay when its writes have become [durable](super::durability), so
 //! that they would survive a failover.
 //!
-//! The answer `Fenced` ends the session: either another session has taken the relay
-//! over, or this one can no longer tell what is stored.
+//! The answer `Fenced` ends the relay's session: either another session has taken the relay over,
+//! or this one can no longer tell what is stored.
 //!
-//! The connection is opened by the first job. If receipts are stored, it stays open, because a
-//! server that has reached `max_connections` would not provide another.
+//! The first job opens the connection. If the relay stores receipts, the connection then stays
+//! open, because a server that has reached `max_connections` would not provide another.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub async fn read_content(
 }
 
 /// Starts the worker for a session that begins at `position` with `content`. `receipts` is `None`
-/// if it stores no receipts.
+/// if the relay stores no receipts.
 pub fn start(
     connector: &Connector,
     source: PostgresConfig,
@@ -132,8 +132,8 @@ impl StoreWorker {
     }
 
     /// Asks the server which writes are durable, and returns an answer if there are new ones. A
-    /// failure is only logged, because the relay also learns this when its stream passes their
-    /// barriers.
+    /// failure is only logged, because the relay also learns that a write is durable when the
+    /// stream passes the write's barrier.
     async fn check_durability(&mut self) -> Option<StoreAnswer> {
         let checked =
             async { durable_position(self.session.get().await?, &self.holder.server_run).await };

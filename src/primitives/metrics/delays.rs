@@ -73,7 +73,7 @@ mod tests {
             fast.add(0.004);
         }
 
-        // The first is in the bucket from 120 to 600 s, and the second exceeds the highest bound.
+        // 170 s is in the bucket from 120 to 600 s, and 10,000 s exceeds the highest bound.
         let mut slow = LatencyHistogram::default();
         slow.add(170.0);
         slow.add(10_000.0);

@@ -126,7 +126,7 @@ impl Intake {
             }
             match change {
                 // `ordinal` is the index of the first event that follows. `read_from` says whether
-                // it comes from the WAL or a table.
+                // the transaction comes from the WAL or a table.
                 Change::Begin(transaction, ordinal, read_from) => {
                     self.transaction = transaction;
                     self.ordinal = ordinal;
@@ -156,6 +156,8 @@ impl Intake {
                         self.needs_reopen = true;
                         self.has_discarded = true;
                     } else {
+                        // The backfill may have sent newer events of this key, so they must be sent
+                        // again after this one.
                         cx.pipeline.repeated_keys.insert(key);
                         self.route(cx, parker, event, &batch.share);
                     }

@@ -324,7 +324,7 @@ fn receipt_gauges(monitor: &SlotReport, now: Timestamp) -> Gauges {
     ]
 }
 
-/// Creates a gauge without labels, which has a sample only if `value` is known.
+/// Creates a gauge without labels, which is omitted from the response if `value` is unknown.
 fn gauge(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> {
     let gauge = GaugeVec::new(Opts::new(name, help), &[])?;
     if let Some(value) = value {

@@ -157,6 +157,7 @@ impl SignedTransport {
         let response = match send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() => return Err(self.unreachable(&error)),
+            // This TLS error came after the connection was made, so the request may have been sent.
             Err(error) if tls::rustls_error(&error).is_some() => {
                 return Err(self.unreachable(&error).in_doubt());
             }
@@ -203,6 +204,7 @@ async fn read_response(
         .unwrap_or_else(|| format!("HTTP_{}", head.status.as_u16()));
     let has_timed_out =
         head.status == StatusCode::REQUEST_TIMEOUT || code.starts_with("RequestTimeout");
+    // The second argument says whether the server is at fault, and is also true for a timeout.
     Err(operation.failure(&code, head.status.is_server_error() || has_timed_out))
 }
 
@@ -219,13 +221,15 @@ fn for_whole_sink(failure: Failure) -> Failure {
     failure.with_scope(FailureScope::Sink)
 }
 
-/// Replaces the fix of a failure to connect if it names a setting that only the webhook sink has.
+/// Replaces the fix of a connection failure with one for SQS and SNS. The code that connects is
+/// shared with the webhook sink, and its fixes name that sink's settings.
 fn with_amazon_fix(failure: Failure) -> Failure {
     if failure.known_fix() == Some(CONNECT_FIX) {
         failure
             .fix("check the network, the sink's region, and the setting that selects its endpoint")
     } else if failure.error_code() == Some("connect") {
-        // The proxy has refused the connection.
+        // This code with another fix means that the proxy has refused the connection. That fix
+        // suits every sink.
         failure
     } else {
         failure.fix("check the sink's `endpoint`, or set `AWS_CA_BUNDLE` to a PEM file with its CA")

@@ -74,6 +74,7 @@ mod tests {
 
         let limit = TimestampLimit::new(&settings(&future_limit_only), now);
         assert_eq!(rejections(limit, now), [false, false, false, false, true]);
+        // Limits that are too old reject nothing, which leaves the decision to the broker.
         assert_eq!(rejections(limit, now + SETTINGS_MAX_AGE), [false; 5], "the broker is asked");
 
         let both_directions =

@@ -24,10 +24,12 @@ async fn a_reload_keeps_the_lease() {
         assert_contains_all(&output, &["(this instance) delivers with the new configuration"]);
     }
 
+    // The next event must have the header that the last reload has configured.
     fixture.insert(1, 0).await;
     fixture.assert_delivered(&[1]);
     let last_round = reloads.to_string();
     assert_eq!(fixture.reader.records()[0].header("reload"), Some(last_round.as_str()));
+    // The other instance has not taken over, and gets no report from the active one.
     let status = run_successfully(&standby_settings, "status");
     assert_contains_all(&status, &["standby", "the parked events are unknown"]);
 }

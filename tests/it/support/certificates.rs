@@ -84,6 +84,7 @@ impl Certificates {
         self.path("ca.pem")
     }
 
+    /// Returns the path of the server's certificate.
     pub(crate) fn certificate(&self) -> PathBuf {
         self.path("server.pem")
     }

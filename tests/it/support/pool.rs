@@ -31,8 +31,8 @@ struct Idle<T> {
     since: Instant,
 }
 
-/// A server that belongs to one test until it is dropped. If that test fails, the server is stopped
-/// and not reused.
+/// A server that belongs to one test. Dropping this value returns the server to the pool, unless
+/// the test has failed, in which case the server is stopped.
 pub(crate) struct Lent<T: Send + 'static> {
     /// This is `None` only after `drop` has returned the server to the pool.
     server: Option<T>,

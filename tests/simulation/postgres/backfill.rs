@@ -242,6 +242,8 @@ fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowI
     after_cursor(rows, state, table)
 }
 
+/// Returns the `rows` that follow the backfill's cursor, or all of them if the cursor is not in
+/// `table`.
 fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowId> {
     let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid());
     if let Some(last_read) = cursor.and_then(|cursor| cursor.after) {

@@ -161,5 +161,6 @@ fn confluent_cloud_formats_become_converters() {
         converters(&request(&text, no_worker)),
         [STRING_CONVERTER, "", JSON_CONVERTER, "false"]
     );
+    // The connector's class also implies the security protocol of Confluent Cloud's brokers.
     assert_contains(&import_text(&text, None).unwrap().yaml, "security.protocol: SASL_SSL");
 }

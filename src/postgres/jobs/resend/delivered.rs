@@ -40,9 +40,9 @@ pub(super) async fn until_delivered(
             return Ok(());
         }
 
-        // The deadline is extended whenever the relay's stored position advances. That does not
-        // apply to a pinned table, which keeps its own progress, so that the relay's
-        // position says nothing about it.
+        // The deadline is extended whenever the relay's stored position advances, unless the table
+        // is pinned. A pinned table keeps its own progress, about which the relay's position says
+        // nothing.
         let position = state.checkpoint.position;
         let has_advanced = last_position.is_none_or(|last| position > last);
         last_position = Some(position);

@@ -152,7 +152,8 @@ impl ResendMachine {
         self.incomplete_list.awaiting_live_events()
     }
 
-    /// Checks the stored state again, because an operator may have submitted or canceled a job.
+    /// Schedules a check of the stored state, because an operator may have submitted or canceled a
+    /// job.
     pub fn on_wake(&mut self) {
         self.must_load = true;
         // A running job learns of its cancellation when it is saved.

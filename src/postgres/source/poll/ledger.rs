@@ -63,9 +63,8 @@ pub(super) struct Ledger {
     /// events.
     overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     written_at: Instant,
-    /// How often rows were left unmarked so that they are read again. The poller watches this
-    /// count, because it would otherwise not read the tables until another transaction
-    /// commits.
+    /// How many times rows were left unmarked so that they are read again. The poller watches this
+    /// count, because it would otherwise not read the tables until another transaction commits.
     pub(super) reread_count: u64,
 }
 
@@ -140,7 +139,8 @@ impl Ledger {
 
     /// Whether the latest complete round has read all rows of the table `oid`.
     pub(super) fn was_read_to_end(&self, oid: u32) -> bool {
-        // Too many rows that wait to be marked make a round skip the rest of their table.
+        // A round skips the rest of a table if too many of its rows wait to be marked. It may also
+        // leave rows unread in a pinned table.
         let awaits_marks = self.mark_queue.waiting().any(|rows| rows.table.oid == oid);
         self.state.pin_of(oid).is_none() && !awaits_marks
     }

@@ -18,6 +18,8 @@ pub(super) fn candidates(
     current: &CurrentColumns,
     row: &[&str],
 ) -> Vec<Vec<i16>> {
+    // A name's owners are the numbers of the columns that have had it. A column of the row is
+    // identified if its name has exactly one owner.
     let owners_of = |name: &&str| {
         history.names.keys().copied().filter(|it| history.has_had_name(*it, name)).collect()
     };
@@ -39,6 +41,8 @@ pub(super) fn candidates(
         return by_name;
     }
 
+    // The names suffice if they identify every column, unless two of them are names of the same
+    // column. `identified` is sorted here, so equal numbers are adjacent.
     let has_shared_number = identified.windows(2).any(|pair| pair.first() == pair.last());
     if identified.len() == row.len() && !has_shared_number {
         return by_name;

@@ -67,8 +67,8 @@ impl Parker {
         failure: Failure,
         failure_origin: FailureOrigin,
     ) {
-        // An unsent event of a paused sink waits for the pause, whatever else is wrong with its
-        // destination.
+        // An unsent event of a paused sink waits for the pause to end, whatever else is wrong with
+        // its destination.
         let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let pause = cx.pipeline.dispatch.sink_mut(unsettled.event.sink).pause_failure();
         let (failure, waits_for_pause) = match pause {
@@ -243,8 +243,8 @@ impl Parker {
         if let Some(cause) =
             schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
         {
-            // The event must wait for the refresh, which is no attempt. `rejection_record` counts
-            // one even for 0, so the count is reset.
+            // The event must wait for the refresh, which does not count as an attempt.
+            // `rejection_record` always counts at least one attempt, so the count is reset to 0.
             let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
             let rejection = Some(Refusal { attempts: 0, ..rejection });
             return self.hold(

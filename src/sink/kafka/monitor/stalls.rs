@@ -152,7 +152,7 @@ impl TopicMonitor {
         }
 
         // Report the unavailable partition with the lowest number. If all are available, their
-        // leaders are at fault.
+        // leaders are at fault. A replacement is `Planned` if no delivery has failed.
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
             let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));

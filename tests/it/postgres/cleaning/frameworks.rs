@@ -46,6 +46,7 @@ async fn watermills_subscribers_cause_a_warning(server: Server) {
     let report = check(&settings).await;
     let fix = report.expect_finding_and_get_fix("warning", &[WARNING]);
 
+    // The fix has a `DROP TABLE` for the subscribers' table between backticks.
     database.sql().run(fix.split('`').nth(1).unwrap()).await;
     assert!(!check(&settings).await.findings("warning").concat().contains(WARNING));
 }
@@ -59,6 +60,7 @@ async fn assert_kept_until_finished(server: Server, columns: &str, finish: &str,
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
+    // Of the rows with the aggregate IDs 1 to 3, only the first is finished.
     insert_expired_rows(&database, 3).await;
     database.sql().run(&format!("UPDATE outbox SET {finish} WHERE aggregate_id = '1'")).await;
     relay.wait_printed(3).await;

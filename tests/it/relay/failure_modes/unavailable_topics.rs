@@ -138,14 +138,14 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     // Each rejection by the broker makes the relay replace its producer, which disturbs all topics.
     // The relay must therefore recognize most of the 20 bad events without sending them.
     let replaced = relay.log().matches("replacing the producer").count();
-    assert!(replaced < 10, "{replaced}");
+    assert!(replaced < 10, "the producer was replaced {replaced} times");
 
     topics.configure("order", &[("message.timestamp.after.max.ms", "9223372036854775807")]).await;
     run_parked_ok(&settings, &["retry", "--all"]);
     reader.read_count(40);
 }
 
-/// A topic that is created while its first events are being sent is no reason for an alert, and its
+/// If a topic is created while its first events are being sent, the relay logs no error, and the
 /// events keep their order.
 async fn a_topic_created_during_delivery_causes_no_error_or_reordering(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
@@ -163,7 +163,7 @@ async fn a_topic_created_during_delivery_causes_no_error_or_reordering(server: S
     reader.read_until("all events", |records| deduplicated_texts(records).len() >= 100);
     assert_eq!(deduplicated_texts(reader.records()), payloads(0..100));
     let log = fixture.relay.as_ref().unwrap().log();
-    assert!(!log.contains("\"level\":\"ERROR\""), "an alert: {log}");
+    assert!(!log.contains("\"level\":\"ERROR\""), "the relay logged an error: {log}");
 }
 
 /// Adds an ACL that allows the relay's user `operation` on `topics`. In Kafka, Write implies
@@ -284,7 +284,7 @@ impl Fixture {
         self.database.wait_confirmed(end).await;
         let relay = self.relay.as_mut().unwrap();
         relay.wait_state("streaming").await;
-        wait_until("the sink to say that it is free", async || {
+        wait_until("the sink to be no longer blocked", async || {
             (relay.metric("pgoutbox_sink_blocked", &[]).await == Some(0.0)).then_some(())
         })
         .await;

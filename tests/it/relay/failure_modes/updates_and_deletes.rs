@@ -37,6 +37,7 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
 
     let sql = database.sql();
+    // `database.insert` uses the connection `sql`, so one transaction inserts and deletes event 1.
     sql.run("BEGIN").await;
     database.insert("order", "a", /* event number */ 1).await;
     sql.run("DELETE FROM outbox; COMMIT").await;
@@ -61,6 +62,7 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     let records = reader.read_to_end();
     assert_eq!(records.len(), 3);
     assert_eq!(deduplicated_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
+    // No record has the type that an update has set.
     assert!(records.iter().all(|record| record.header("eventType") == Some("happened")));
 
     // The relay warns only once, but counts every ignored change to the outbox.
@@ -97,8 +99,8 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
         &["does not publish the operation required by `on_update` of table `public.outbox`"],
     );
 
-    // Without a replica identity, `init` fails and deletes still work. It succeeds once its fix has
-    // been applied.
+    // Without a replica identity, `init` fails, and deletes still work. `init` succeeds once its
+    // fix has been applied.
     sql.run("ALTER TABLE outbox DROP CONSTRAINT outbox_pkey").await;
     let init = Relay::command(&settings, "init", &["--url", &database.admin_url()]);
     let stderr = String::from_utf8(init.stderr).unwrap();

@@ -24,6 +24,6 @@ async fn an_idle_outbox_is_confirmed_while_others_write_without_a_pause(server: 
     for _ in 0..3 {
         fixture.wait_all_confirmed().await;
     }
-    assert!(!writing.is_finished());
+    assert!(!writing.is_finished(), "the writes to the other table have stopped");
     writing.abort();
 }

@@ -115,6 +115,7 @@ impl Drop for ScriptedServer {
 impl ServerState {
     /// Returns the status and the body of the response to `call`.
     fn execute(&mut self, call: &Call) -> (u16, String) {
+        // A call without entries is a lookup, such as `GetQueueUrl`.
         let is_batch = !call.entries.is_empty();
         if is_batch {
             self.batches.push(call.clone());

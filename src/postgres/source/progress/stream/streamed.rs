@@ -159,12 +159,14 @@ impl StreamState {
         if sabotage::active(Fault::IgnoreCatalogChange) {
             Verdict::Discard
         } else if full_xid < stable.first_xid {
+            // The transaction may have begun before the period in which the catalog was stable.
             Verdict::Reread(
                 "the outbox tables or the publication may have changed during a large transaction",
             )
         } else if stable.can_hide_changes && self.blocks.rolled_back.contains(&xid) {
-            // If a partition or table was added during a savepoint that was rolled back, protocol 2
-            // may omit its later rows.
+            // `can_hide_changes` means that a partition or table could come and go between two
+            // checks. If one was added during a savepoint that was rolled back, protocol 2 may omit
+            // its later rows.
             Verdict::Reread("a large transaction has rolled back a savepoint")
         } else if !is_commit || snapshot.sees(full_xid) || sabotage::active(Fault::SkipCommitCheck)
         {
