@@ -17,7 +17,7 @@ on_postgres!(
 async fn held_events_are_listed_and_delivered_by_retry(server: Server) {
     let mut fixture = Fixture::new(server, "retry").await;
     fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
-    let relay = Relay::streaming(&fixture.settings).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.write_events("refund", "a", 1..=3).await;
     fixture.write_events("refund", "b", 4..=5).await;
 
@@ -31,7 +31,6 @@ async fn held_events_are_listed_and_delivered_by_retry(server: Server) {
     assert!(text.contains(first["reason"].as_str().unwrap()), "{text}");
 
     fixture.topics.configure("refund", &[]).await;
-    let relay_pid = relay.pid();
     run_parked_ok(&fixture.settings, &["retry", "--cause", first["code"].as_str().unwrap()]);
     fixture.reader.read_until("all refunds", |all| all.len() >= 5);
     let sent = fixture.delivered_numbers("refund");
