@@ -25,7 +25,8 @@ const MAX_EXTENSIONS: usize = 20;
 #[derive(Clone, Debug)]
 pub struct CloudEventsConfig {
     pub mode: CloudEventsMode,
-    /// All attributes other than `time` and `datacontenttype`, in the order in which they are sent.
+    /// All attributes other than `time` and `datacontenttype`, in the order in which they are
+    /// sent.
     pub attributes: Vec<AttributeConfig>,
     /// The template of `datacontenttype`. With `None`, the content type is derived from the
     /// payload column.

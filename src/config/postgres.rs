@@ -103,9 +103,9 @@ pub struct PostgresConfig {
     pub routes: Arc<[RouteConfig]>,
     /// How a trial or `pgoutbox tail` reads the source. It is `None` for an ordinary relay.
     pub trial: Option<TrialSource>,
-    /// The configured slot name, if `slot` was cleared for a command such as `pgoutbox tail`, which
-    /// reads without the relay's slot. That command still needs the column history that is stored
-    /// under that name.
+    /// The configured slot name, if `slot` was cleared for a command such as `pgoutbox tail`,
+    /// which reads without the relay's slot. That command still needs the column history that
+    /// is stored under that name.
     pub observed_slot: Option<String>,
 }
 

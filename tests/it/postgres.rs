@@ -7,8 +7,8 @@
 //!   stands in SQL. The string that a test passes to create a database, topics or a fixture only
 //!   becomes part of such a name. The relay is named `orders`.
 //! - The setting `mode` is `wal` to stream from a slot, or `table` to poll.
-//! - `database.insert(aggregate_type, aggregate_id, n)` commits event `n`, whose payload is
-//!   `{"n": n}`. `read_count(n)` waits until `n` records have arrived in total.
+//! - `database.insert(aggregate_type, aggregate_id, n)` commits event `n`, whose payload is `{"n":
+//!   n}`. `read_count(n)` waits until `n` records have arrived in total.
 //! - A `Workload` writes random events, and returns the *history* of those that it committed.
 //!   `judge_topics` compares the delivered records with that history.
 //! - `small_unless_soak(a, b)` is `b` in the long *soak run*, and `a` otherwise.

@@ -17,8 +17,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 pub(super) struct PinnedVerifier {
     /// The content of the pinned certificate file. Only its first certificate is pinned.
     chain: Vec<CertificateDer<'static>>,
-    /// The standard verifier for all other certificates. If no CA is trusted, it is `None`, and all
-    /// other certificates are rejected.
+    /// The standard verifier for all other certificates. If no CA is trusted, it is `None`, and
+    /// all other certificates are rejected.
     fallback: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

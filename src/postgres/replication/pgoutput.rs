@@ -29,19 +29,13 @@ pub enum Message {
     Begin(Transaction),
     /// `C`: the transaction is complete. `end_lsn` is the end of its commit record, and is the
     /// position to confirm.
-    Commit {
-        end_lsn: Lsn,
-    },
+    Commit { end_lsn: Lsn },
     /// `R`: describes a table's columns. It precedes the table's first row, and is repeated
     /// whenever they may have changed.
     Relation(Relation),
     /// `Y`: names a type that is not built in. It precedes the Relation that uses the type. An
     /// empty schema means `pg_catalog`.
-    Type {
-        id: u32,
-        schema: String,
-        name: String,
-    },
+    Type { id: u32, schema: String, name: String },
     /// `I`: a row was inserted.
     Insert {
         relation_id: u32,
@@ -51,17 +45,11 @@ pub enum Message {
         row: Bytes,
     },
     /// `U`: a row was updated. Its values are not decoded, because only inserts are events.
-    Update {
-        relation_id: u32,
-    },
+    Update { relation_id: u32 },
     /// `D`: a row was deleted. Its values are not decoded.
-    Delete {
-        relation_id: u32,
-    },
+    Delete { relation_id: u32 },
     /// `T`: tables were emptied.
-    Truncate {
-        relation_ids: Vec<u32>,
-    },
+    Truncate { relation_ids: Vec<u32> },
     /// `M`: a message was written with `pg_logical_emit_message`.
     Logical(LogicalMessage),
     /// `O`: names the transaction's replication origin, which the relay ignores.

@@ -31,8 +31,8 @@ pub struct StateOwner {
     /// audit.
     pub discarded_receipts: DiscardedReceipts,
     state: State,
-    /// The ID of the transaction that wrote `state`. If another transaction wrote the stored state,
-    /// `state` is outdated.
+    /// The ID of the transaction that wrote `state`. If another transaction wrote the stored
+    /// state, `state` is outdated.
     writer_xid: i64,
     /// The IDs of the latest transactions that this owner has committed.
     transactions: OwnTransactions,

@@ -84,7 +84,8 @@ pub struct ColumnHistory {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
     /// An entry `NAME: NAME` of `former_columns` confirms that an ambiguous name means the column
-    /// that has taken it. This is the column that had the name when each such entry was first seen.
+    /// that has taken it. This is the column that had the name when each such entry was first
+    /// seen.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     confirmed: BTreeMap<String, i16>,
 }

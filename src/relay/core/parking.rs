@@ -81,8 +81,8 @@ pub(super) struct Parker {
     /// parker has started because its queues may no longer match the store.
     request: Option<ActiveRequest>,
     /// Whether the store must be read again, because it has moved new dead letters out of their
-    /// keys' queues. They await delivery to a dead-letter destination, which `queues` does not know
-    /// yet.
+    /// keys' queues. They await delivery to a dead-letter destination, which `queues` does not
+    /// know yet.
     must_reconcile: bool,
     /// The stored events that a broker may already have, so that an operator's skip may come too
     /// late to prevent their delivery. Either an earlier session may have transmitted them, or

@@ -84,8 +84,13 @@ enum ResendRequestState {
 /// What a request does with the backend's stored resends.
 enum ResendAction {
     /// Counts the selected events, and then stores the resend unless `is_dry_run` is set.
-    Plan { options: Box<ResendOptions>, is_dry_run: bool },
-    Cancel { force: bool },
+    Plan {
+        options: Box<ResendOptions>,
+        is_dry_run: bool,
+    },
+    Cancel {
+        force: bool,
+    },
     ReadProgress,
 }
 

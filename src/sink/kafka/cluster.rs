@@ -58,8 +58,8 @@ pub struct Cluster {
     /// The requested topics that the relay is not authorized to describe, whether or not they
     /// exist.
     pub forbidden: Vec<String>,
-    /// Whether a broker reports that `auto.create.topics.enable` is true. This is checked only if a
-    /// topic is missing.
+    /// Whether a broker reports that `auto.create.topics.enable` is true. This is checked only if
+    /// a topic is missing.
     pub auto_creates_topics: bool,
     /// The sink's `create_topics` setting, with which the relay itself would create the missing
     /// topics.

@@ -68,8 +68,8 @@ pub(super) struct TopicMonitor {
     /// that ends the block.
     blocks: Blocks,
     /// Whether the relay has reported a full memory window since progress was last sampled. The
-    /// events of a silent leader then hold up all others, so the producers are replaced sooner than
-    /// usual: once the socket timeout has passed.
+    /// events of a silent leader then hold up all others, so the producers are replaced sooner
+    /// than usual: once the socket timeout has passed.
     is_window_full: bool,
     /// Whether the last sample found a stalled partition that is not merely waiting behind other
     /// partitions of a busy leader.

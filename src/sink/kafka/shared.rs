@@ -68,9 +68,9 @@ pub(super) struct Shared {
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. That period does
-    /// not count as a topic's idle time, so that no topic is retired while a restart could
-    /// redeliver its events.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. That period
+    /// does not count as a topic's idle time, so that no topic is retired while a restart
+    /// could redeliver its events.
     pub(super) unconfirmed_age: Mutex<Duration>,
     /// The most relevant recent connection or authentication error, with the time at which it was
     /// reported.

@@ -71,9 +71,9 @@ fn every_file_format_gives_the_same_configuration() {
             "services:\n  init:\n    command:\n      - -c\n      - |\n{}",
             indented(&script, 8)
         ),
-        // The options come from a YAML merge key, and the map's own `plugin.name` must override the
-        // merged one. The anchor `x` therefore has a wrong `plugin.name`. It also has `name: shop`
-        // in place of the class, so that it is not a connector itself.
+        // The options come from a YAML merge key, and the map's own `plugin.name` must override
+        // the merged one. The anchor `x` therefore has a wrong `plugin.name`. It also has
+        // `name: shop` in place of the class, so that it is not a connector itself.
         format!(
             "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
             base_options_as_yaml(2)

@@ -77,8 +77,8 @@ pub struct Effects {
     pub wake_at: Option<Instant>,
     /// The state was written, so more rows may count as processed.
     pub has_written_state: bool,
-    /// The last position to confirm before a clean stop. Zero means that there is none, because the
-    /// permit keeps the reader from reaching the WAL's end.
+    /// The last position to confirm before a clean stop. Zero means that there is none, because
+    /// the permit keeps the reader from reaching the WAL's end.
     pub final_position: Option<Lsn>,
 }
 

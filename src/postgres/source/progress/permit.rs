@@ -121,8 +121,8 @@ pub struct Permit {
     pub(super) backfill_delay: Option<Failure>,
     /// The reason why the last check did not complete.
     pub failure: Option<Failure>,
-    /// The failure that operators see: a copy of `failure`, once that has recurred and proved to be
-    /// lasting.
+    /// The failure that operators see: a copy of `failure`, once that has recurred and proved to
+    /// be lasting.
     pub state_error: Option<Failure>,
     /// The events that a backfill has settled, which the reader suppresses if they are streamed.
     pub(super) overlap: Option<Arc<BackfillOverlap>>,

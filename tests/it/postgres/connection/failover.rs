@@ -141,10 +141,8 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     // Disconnect the standby, and deliver an event that only the primary has.
     standby_sql.alter_system("primary_conninfo", "").await;
     let receiver_has_stopped = "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)";
-    wait_until("the standby to disconnect", async || {
-        standby_sql.value(receiver_has_stopped).await
-    })
-    .await;
+    wait_until("the standby to disconnect", async || standby_sql.value(receiver_has_stopped).await)
+        .await;
     database.insert("order", "a", 1).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(1);
