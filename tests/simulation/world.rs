@@ -56,9 +56,8 @@ pub struct World<'h> {
     pub resend: StoredResend,
     /// What the checks have recorded about the current resend.
     pub resend_facts: ResendFacts,
-    /// A resend lists its incomplete keys, and can list a whole table in one entry instead of
-    /// naming them. These are the keys that a resend had begun but not finished when it stored
-    /// such an entry. The checks treat them as listed.
+    /// The keys that a resend has listed as incomplete without naming them, through one entry for
+    /// their whole table. The checks treat them as if they were named.
     pub abandoned_keys: BTreeSet<AbandonedKey>,
     /// The brokers' current state and faults.
     pub conditions: Conditions,
@@ -77,7 +76,7 @@ pub struct World<'h> {
     /// The number of relay processes that were frozen by a takeover, and will resume when their
     /// successor exits.
     pub frozen_processes: usize,
-    /// The noteworthy situations that this simulation has reached.
+    /// The situations that this simulation has reached.
     pub coverage: Coverage,
     history: &'h History,
     /// The number of actions so far, including those of the drain.

@@ -61,8 +61,8 @@ pub struct ReloadReport {
     /// The cause of the latest refusal. Like `fix`, it is `None` once a reload has been applied.
     pub error: Option<String>,
     pub fix: Option<String>,
-    /// Whether the attempt has read the same text as the caller. It is `None` if the digest of
-    /// either is unknown.
+    /// Whether the file that the attempt has read equals the client's copy, whose digest the client
+    /// may send with its request. It is `None` if either file's digest is unknown.
     pub is_same_file: Option<bool>,
 }
 
@@ -88,7 +88,7 @@ impl Reloads {
         self.state.borrow().status
     }
 
-    /// Returns the latest attempt with its error. `caller_digest` is the digest of the caller's
+    /// Returns the latest attempt with its error. `caller_digest` is the digest of the client's
     /// copy of the file.
     pub fn report(&self, caller_digest: Option<&str>) -> ReloadReport {
         let state = self.state.borrow();
@@ -166,7 +166,7 @@ mod tests {
     fn a_refusal_lasts_through_retries_until_a_reload_is_applied() {
         let reloads = Reloads::default();
         reloads.begin_attempt();
-        // The mistake is on line 7. The file's digest does not matter here.
+        // The mistake is on line 7.
         reloads.record_refused(Failure::configuration("unknown key"), Some(7), None);
         let first_refusal = reloads.status().refused_since;
         assert!(first_refusal.is_some());

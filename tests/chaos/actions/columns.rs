@@ -109,8 +109,8 @@ pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.options.old_binary.is_some() || walk.scenario.messages {
         return Ok(false);
     }
-    // The relays must have recorded the columns that other actions have added, or the fix could
-    // propose one of those.
+    // Let the relays record the columns that other actions have added. Otherwise the fix could
+    // propose one of those, instead of `new_trace`, as the replacement for `trace`.
     walk.run_settle_point()?;
     walk.await_stored_progress()?;
     walk.log_step(&format!("replace_column t{table}"));
