@@ -138,8 +138,8 @@ impl GroupConnection {
         checks
     }
 
-    /// Checks the permissions by trying each kind of statement on a row that does not exist, such
-    /// as one of the topic `/`.
+    /// Checks the permissions by trying each kind of statement. The statements use dummy keys, such
+    /// as the topic `/`, so that they match no row.
     async fn check_access(&self) -> Result<(), Failure> {
         let Outbox { client, config, name, bucket_condition: in_bucket, consistency, .. } =
             &*self.outbox;
@@ -159,8 +159,8 @@ impl GroupConnection {
         );
         client.run(name, &read, *consistency).await?;
 
-        // Delete a nonexistent row from each table that the relay writes: its state table, the
-        // application's table of consumer locks, and the table that records the sent rows.
+        // Delete a nonexistent row from each table that the relay writes: the state table, the lock
+        // table and the sent log.
         let unused_row_kind = "check";
         let row_name = "";
         self.own_state().remove(unused_row_kind, row_name).await?;

@@ -83,8 +83,7 @@ impl fmt::Display for Violation {
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
-/// Returns a [`Violation`] of the given [`Check`], with a formatted message, unless the condition
-/// holds.
+/// Returns a [`Violation`] of the given [`Check`] unless the condition holds.
 macro_rules! ensure {
     ($check:ident, $holds:expr, $($detail:tt)*) => {
         let holds: bool = $holds;
@@ -159,7 +158,7 @@ impl World<'_> {
             });
         }
         self.observe_routes(first);
-        // Give each new `Migrated` row its shape, with or without a column hold.
+        // A new `Migrated` row gets a column hold unless `former_columns` is set.
         self.resolve_columns(first);
     }
 
@@ -191,8 +190,8 @@ impl World<'_> {
 
     /// Records what a simulated sink has done, and checks each message that a broker has stored.
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
-        // Remember rejections and nacks, because they justify a resend that later lists a key as
-        // incomplete.
+        // A resend may list a key as incomplete only for a reason, so remember rejections and
+        // nacks.
         self.observe_resend_failure(&observation);
         match observation {
             Observation::Reached(situation) => self.coverage.record(situation),
@@ -229,8 +228,7 @@ impl World<'_> {
                 self.trace(&message);
                 self.check_message(&message)?;
                 // Check the order of a resent message. Brokers keep every message, but the
-                // simulated webhook deduplicates: it does not keep an event that
-                // the same resend has already delivered.
+                // simulated webhook drops an event that the same resend has already delivered.
                 let is_kept = self.check_and_deduplicate(&message)?;
                 if is_kept {
                     self.messages.push(message);
@@ -251,8 +249,7 @@ impl World<'_> {
         }
         self.observe_store();
 
-        // For coverage, look for a key that has parked events both with and without a route, and
-        // for a backfill (`table_read`) that parks events.
+        // For coverage, look for a key that has parked events both with and without a route.
         let parked = || {
             self.store
                 .rows
@@ -271,8 +268,8 @@ impl World<'_> {
 
     /// Updates each event's facts from its row in the store.
     pub fn observe_store(&mut self) {
-        // This is the WAL position after the latest write. During a backfill it is zero, because no
-        // write has to wait for a standby.
+        // The barrier is the WAL position after the latest write. A backfill needs none, and uses
+        // zero: it stores its progress after these writes, so a standby with the progress has them.
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let parked_state = self.store.rows.get(&event.place).map(|row| row.state);

@@ -14,8 +14,9 @@
 //!   configured.
 //!
 //! A publication *lists* a table if it has an *entry* for the table or its schema: a row of
-//! `pg_publication_rel` or `pg_publication_namespace`. A table is *included* if the publication
-//! applies to it or to an ancestor, and *published* if its rows are streamed under its own name.
+//! `pg_publication_rel` or `pg_publication_namespace`. A table is *included* if it or an ancestor
+//! is listed, or if `FOR ALL TABLES` does not exclude it. It is *published* if its rows are
+//! streamed under its own name.
 
 mod family;
 mod patterns;
@@ -66,8 +67,8 @@ const ROW_FILTER_SQL: &str = include_str!("publication/row_filter.sql");
 /// `pg_class` row as `class`.
 pub const TREE_SQL: &str = include_str!("publication/tree.sql");
 
-/// Returns an SQL subquery for a table's [`Family`]: its ancestors, its inheritance children and
-/// their publication entries. The outer query must alias the table's `pg_class` row as `class`.
+/// Returns an SQL subquery for a table's [`Family`]. The outer query must alias the table's
+/// `pg_class` row as `class`.
 pub fn family_sql() -> String {
     include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER_SQL)
 }

@@ -52,8 +52,7 @@ const VARIABLE_DECIMAL_FIELDS: &str = r#""fields":[{"type":"int32","optional":fa
 
 impl ConnectType {
     /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and
-    /// `decimal.handling.mode`. `declaration` has the column's type modifier and enum labels
-    /// from the catalog.
+    /// `decimal.handling.mode`.
     pub(super) fn for_column(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
         // For a time or timestamp, the type modifier is the precision, as in `timestamp(3)`. Other
         // types ignore this value.
@@ -71,6 +70,7 @@ impl ConnectType {
         match type_oid {
             types::UUID => Self::Uuid,
             types::JSON | types::JSONB => Self::Json,
+            // `BYTES` is the relay's own type for raw binary data, such as a Cassandra blob.
             types::BYTEA | types::BYTES => Self::Bytes,
             types::BOOL => Self::Boolean,
             types::INT2 => Self::Integer(16),

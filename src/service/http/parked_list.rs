@@ -27,9 +27,8 @@ const MAX_PAGE_ENTRIES: usize = 100;
 /// How long a listing waits for the relay to store its halted events. If that takes longer, a later
 /// listing has them.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The shortest time between two *refreshes*, which are the requests to the relay to store its
-/// halted events. A refresh makes the relay read all its parked keys, so clients that poll must not
-/// cause one every time.
+/// The shortest time between two [refreshes](ParkedRequest::Refresh). A refresh makes the relay
+/// read all its parked keys, so clients that poll must not cause one every time.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One event in a response.
@@ -118,9 +117,10 @@ pub(super) async fn events(query: &str, endpoint: &EndpointState) -> Result<Valu
     Ok(json!({"events": events, "next": page.next}))
 }
 
-/// Asks the relay to copy its halted events to the store, which it does only on request. Without
-/// halted events, nothing is requested: during an outage, an open web UI would otherwise move the
-/// backlog from the source into the store.
+/// Requests a refresh if the relay has halted events, because it stores those only on request.
+///
+/// Otherwise this does nothing, because a refresh also parks the held events. During an outage, an
+/// open web UI would gradually move the backlog from the source into the store.
 async fn store_halted_events(status: &Status, endpoint: &EndpointState) {
     if status.relay().halted_events.is_empty() {
         return;

@@ -1,7 +1,7 @@
 //! Reads the state of a schedule table, and looks up its rows.
 //!
-//! A row with an `error` is *retried* if it is deferred, and has otherwise *failed* until an
-//! operator acts. Errors are redacted, because they can quote a payload.
+//! A row with an `error` is either deferred or *failed*. The mover retries a deferred row, whereas
+//! a failed one needs an operator. Errors are redacted, because they can quote a payload.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};

@@ -97,8 +97,8 @@ impl CredentialProcess {
         Self { dir }
     }
 
-    /// Atomically replaces the script. The credentials expire `lifetime` after each lookup, in the
-    /// syntax of `date`.
+    /// Atomically replaces the script. Each lookup returns credentials that last for `lifetime`,
+    /// such as "1 day".
     fn provide(&self, key_id: &str, lifetime: &str) {
         let script = format!(
             r#"printf '{{"Version": 1, "AccessKeyId": "{key_id}", "SecretAccessKey": "hush",

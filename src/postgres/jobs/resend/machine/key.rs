@@ -3,11 +3,11 @@
 //! the replay resumes at the first unsettled row.
 //!
 //! ```text
-//!            an outcome pauses the key              nothing is in flight, and a row has failed
-//!  Sending ────────────────────────────▶ Draining ─────────────────────────────────────────────▶ Retrying
-//!   ▲  ▲                                    │                                                       │
-//!   │  └─ nothing is in flight or failed ───┘                                                       │
-//!   └──────────────────────────── the row settles, or the key is stopped ───────────────────────────┘
+//!            an outcome pauses the key              nothing in flight, a row failed
+//!  Sending ────────────────────────────▶ Draining ──────────────────────────────────▶ Retrying
+//!   ▲  ▲                                    │                                            │
+//!   │  └─ nothing in flight, none failed ───┘                                            │
+//!   └─────────────────────── the row settles, or the key is stopped ─────────────────────┘
 //! ```
 //!
 //! A key is *stopped* when the job no longer retries it. It still goes through these phases: its
@@ -48,9 +48,9 @@ pub(super) struct KeyReplay {
     phase: KeyPhase,
     catch_up: CatchUp,
     stop: Option<KeyStop>,
-    /// Whether this key is already in [`ResendProgress::stopped`], the count of failed keys that
-    /// the operator sees. A key is added at its first schema violation, although its remaining
-    /// rows are still sent.
+    /// Whether a schema violation has already added this key to [`ResendProgress::stopped`], so
+    /// that it is not counted twice. This is independent of `stop`: the rows after a violation are
+    /// still sent.
     is_counted_as_stopped: bool,
     completeness: Completeness,
 }
@@ -200,7 +200,7 @@ impl KeyReplay {
         self.is_counted_as_stopped
     }
 
-    /// The missing events of each destination at which the key may end on an old event.
+    /// The missing events of each destination whose last record of this key may be outdated.
     pub(super) fn missing_events(&self) -> impl Iterator<Item = &MissingEvents> {
         self.completeness.incomplete()
     }
@@ -365,8 +365,6 @@ impl KeyReplay {
                     let reason = stop_failure.as_ref().unwrap_or(reason);
                     progress.add_not_sent(log_not_sent(&row.id, reason));
 
-                    // A key with schema violations is reported to the operator as stopped, but only
-                    // once.
                     if *rejection == ResendRejection::SchemaViolation
                         && self.key.ordering_key.is_some()
                         && !self.is_counted_as_stopped
