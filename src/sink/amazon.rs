@@ -86,7 +86,8 @@ struct AmazonConnector {
 impl Connector for AmazonConnector {
     type Connection = AmazonConnection;
 
-    // A FIFO queue or topic remembers only recent deduplication IDs.
+    // Rows that `pgoutbox recover` sends again need new IDs. A FIFO queue or topic remembers only
+    // recent IDs, so it would otherwise accept a key's old events but discard the newest ones.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
     // A FIFO queue or topic receives the event's key as the message group ID.
     const SENDS_MESSAGE_KEY: bool = true;
@@ -193,7 +194,7 @@ fn into_reply(result: SendResult) -> Reply {
         // Connecting cannot tell whether AWS accepts the credentials, so only events can test that.
         // Each destination therefore counts as unavailable, and the circuit breakers find the
         // outage of the whole sink. If only one queue returns such a code, only its breaker opens.
-        // An encrypted queue does that over plain HTTP, with `InvalidSecurity`.
+        // For example, an encrypted queue returns `InvalidSecurity` over plain HTTP.
         ErrorCause::Credentials => Reply::Failed(
             failure.with_scope(FailureScope::Destination).with_kind(FailureKind::Unavailable),
         ),

@@ -254,7 +254,6 @@ impl KafkaSink {
         // Until the relay has taken the announcement of a new partition count, `lane` may be based
         // on the old one.
         let is_announced = state.announced_count(self.shared.mailbox.reports_taken()).is_some();
-        // A topic that was retired awaits a lookup before it accepts events again.
         let must_wait = state.awaits_lookup() || !is_announced;
         drop(state);
 
@@ -418,8 +417,8 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Makes the lookups of closed topics due. A topic's limits may have been raised, so the next
-    /// event that `local_rejection` would reject for exceeding one goes to the broker instead.
+    /// Looks up the closed topics without delay. It also lets the broker judge events that exceed a
+    /// topic's cached size or timestamp limit, because an operator may have raised that limit.
     fn cancel_backoff(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {

@@ -85,8 +85,7 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             let due = started_at + Duration::from_micros(first_of_burst * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
 
-            // `WRITE_TIME_FIELD` is the quoted name and colon of the member from which the consumer
-            // computes the latency.
+            // The consumer computes the latency from the time that follows `WRITE_TIME_FIELD`.
             let payload = format!(
                 "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{text}\"}}",
                 unix_micros_now()

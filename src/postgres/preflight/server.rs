@@ -1,9 +1,7 @@
 //! Checks the server for the preflight: its version, whether it is a primary, and its replication
 //! settings.
 //!
-//! Versions are values of `server_version_num`. A finding's class says whether the problem passes
-//! by itself (`Transient`), needs an operator (`Fixable`), or makes retrying pointless
-//! (`Definite`).
+//! Versions are values of `server_version_num`. A finding's class is a [`FailureClass`].
 
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
@@ -230,8 +228,8 @@ fn check_synchronous_standby_names(setting: &str, application_name: &str) -> Opt
 }
 
 /// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive.
-/// The server streams from a failover slot only what that standby has received. `others` lists the
-/// slots whose standbys are connected, for the fix.
+/// The relay would stall, because its failover slot streams only the WAL that the standby on slot
+/// `name` has received. `others` lists the slots whose standbys are connected, for the fix.
 fn check_standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
         None => ("does not exist", FailureClass::Fixable),

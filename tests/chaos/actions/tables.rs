@@ -336,8 +336,8 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     };
 
-    // A new owner loses no events, but the relay may backfill because the publication has changed.
-    // The other changes cause a gap. An `affected_table` of `None` stands for all tables.
+    // Changing the publication's owner loses no events, but may make the relay backfill. The other
+    // changes cause a gap.
     let (change, repair, affected_table, exposure) = match walk.rng.random_range(0..4) {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),

@@ -8,12 +8,10 @@
 //! The outbox's column `seq` numbers its rows from 1. In `pgoutbox.relay`, the column `resend`
 //! holds the stored state, despite its name.
 //!
-//! `assert_exit_and_output` takes the expected exit code, a `pgoutbox` command line and a text that
-//! it must print, where `""` accepts any output. Commands print the key as `order/a`. The command
-//! `pgoutbox resend` without flags waits for the current resend.
-//!
 //! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`,
-//! and across an upgrade of pgoutbox or a `rollback` to an earlier release.
+//! and across an upgrade of pgoutbox or a `rollback` to an earlier release. The commands that
+//! they run print the key as `order/a`. Without flags, `pgoutbox resend` waits for the current
+//! resend.
 
 mod backfill;
 mod resend;
@@ -172,8 +170,8 @@ impl Fixture {
 /// Runs a scenario concurrently with a correct relay and a sabotaged one, and returns the results
 /// in that order.
 ///
-/// Both fixtures are ready before either run begins, because their commands would block the task
-/// that both runs share.
+/// Both fixtures are created before either run begins. Creating one runs `pgoutbox drop` and `init`
+/// synchronously, which would block the other run, because the runs share one task.
 async fn run_without_and_with_sabotage<T>(
     sabotage: &'static str,
     mode: &str,

@@ -88,8 +88,7 @@ pub async fn reroute(
             }
             let mut event = read::decode_event(&row.stored, shape);
 
-            // An assignment is an event's sink, destination and ordering key. This one follows from
-            // the current configuration.
+            // The current configuration decides the event's sink, destination and ordering key.
             let mut assignment = rerouter.assign(&event);
             // The route or the key may depend on a value that was too large to store, and must be
             // fetched from the outbox row.
@@ -230,8 +229,8 @@ async fn write_changes(
     Ok(())
 }
 
-/// Returns the table of a parked event if the configuration maps none of its stored columns to the
-/// ID or to the payload.
+/// Returns the table of a parked event if the event lacks its configured ID column or payload
+/// column.
 fn unmapped_table(event: &ParkedEvent) -> Option<String> {
     let shape = &event.event.shape;
     let lacks_role =

@@ -2,7 +2,8 @@
 //! which here is a new column for the event's key. The original key column is `order_id`.
 //!
 //! The fixture's `write_events` commits one event for each of two keys, and its `migrate` does that
-//! too after the migration. Its `end_deployment` starts the relay, and checks the printed records.
+//! too after the migration. With [`Timing::RelayDown`], `begin_deployment` stops the relay and
+//! writes a backlog. `end_deployment` starts the relay again, and checks the printed records.
 
 use super::fixture::{Fixture, Mode, Timing};
 use crate::admin::setup::check;
@@ -53,7 +54,7 @@ async fn a_computed_default_passes_for_a_key_with_a_warning(server: Server) {
     fixture.start_without_parked_events().await;
     let backlog_start = fixture.expected.len();
     fixture.begin_deployment().await;
-    // The rows that were written since the relay stopped will get the default as their key.
+    // The backlog's rows will get the default as their key.
     for record in &mut fixture.expected[backlog_start..] {
         record["key"] = "computed".into();
         record["aggregate_id"] = "computed".into();

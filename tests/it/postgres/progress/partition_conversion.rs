@@ -89,8 +89,8 @@ async fn a_table_that_is_attached_later_has_its_unprocessed_rows_sent(
     expect_first_deliveries(&relay, &[2, 3]).await?;
 
     // The relay has drained the old table and no longer reads it, so it can find this row only once
-    // that table is attached. The row takes its `seq` from the shared sequence, so the `UPDATE`
-    // moves it into the range of the old partition.
+    // that table is attached. The `UPDATE` makes the row fit into the old partition, because the
+    // shared sequence gives it a `seq` above 100.
     let late_insert = insert_event_sql("old", 4);
     fixture.run_sql(&format!("{late_insert}; UPDATE old SET seq = 99 WHERE seq >= 100")).await;
     fixture.run_sql(ATTACH_OLD_TABLE).await;

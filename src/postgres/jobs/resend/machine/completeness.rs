@@ -26,8 +26,7 @@ struct DestinationState {
     last_arrival: LastArrival,
     /// The place of the last row that the destination acknowledged.
     acknowledged_place: Option<i64>,
-    /// The events after that row that the destination will not receive: the ID of the first, the
-    /// place of the last, and the cause.
+    /// The events after that row that the destination will not receive.
     missing: Option<MissingEvents>,
 }
 
@@ -122,10 +121,12 @@ impl Completeness {
             .filter_map(|state| state.missing.as_ref())
     }
 
-    /// Returns whether this resend has delivered the events that an `earlier` one left missing, and
-    /// lacks nothing newer at their destination. If that destination is unknown, no destination
-    /// may lack events, and at least one must have acknowledged a row at or after
-    /// `earlier.place`, the end of the missing events.
+    /// Returns whether this resend makes up for `earlier`, the events that a previous resend left
+    /// missing. Their destination must now lack nothing, and must have acknowledged a row at or
+    /// after `earlier.place`.
+    ///
+    /// If their destination is unknown, no destination may lack events, and at least one must have
+    /// acknowledged such a row.
     pub(super) fn covers(&self, earlier: &MissingEvents) -> bool {
         let mut relevant = self
             .destinations

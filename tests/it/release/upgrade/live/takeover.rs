@@ -1,12 +1,13 @@
 //! Tests that the current binary takes over from an earlier release that is stopped, killed or
-//! still running, without losing or reordering events. Each scenario's name says under which
-//! circumstances.
+//! still running, without losing or reordering events.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, postgres_client, run_to_end};
 
+// Each scenario runs in the listed source modes, for every release whose stored state has format
+// version `min_state_format` or later.
 scenarios! {
     after_a_kill: min_state_format = 0, wal = Wal, polling = Polling;
     in_a_rolling_update: min_state_format = 0, wal = Wal, polling = Polling;
