@@ -201,8 +201,8 @@ impl World<'_> {
     }
 
     /// Records which keys an entry for the whole table covers: the open keys, and those with a row
-    /// that was read but has not reached its destination. If the resend goes over the table
-    /// again, it could send such a row without the later rows of its key.
+    /// that was read but has not reached its destination. If the resend starts the table again, a
+    /// webhook could accept such a row, but discard the key's later rows as duplicates.
     fn abandon_unfinished_keys(&mut self, entry: &IncompleteEntry) {
         let asked_at = Some(Bytes::from(entry.asked_at.to_string()));
         let mut keys: Vec<Key> =

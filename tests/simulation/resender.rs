@@ -54,11 +54,10 @@ pub struct StoredResend {
     /// cannot know of them, so the checks allow it to leave an older event as the key's last
     /// record.
     pub deleted_before_listing: BTreeSet<usize>,
-    /// The rows of keys whose resend began in one batch and continued in another, except each
-    /// key's last listed row. The later batch does not know which destinations got the key's
-    /// older events. If one of these rows is deleted, the resend therefore cannot tell
-    /// that a destination is left with an old event, so the checks do not require it to record the
-    /// key as incomplete.
+    /// The rows whose deletion need not make the resend record their key as incomplete. When a
+    /// batch continues a key from the previous batch, it adds that key's listed rows here, except
+    /// the last. Such a batch does not know which destinations got the key's older events, so it
+    /// cannot tell that one of them needed the deleted row.
     pub rows_of_continued_keys: BTreeSet<usize>,
 }
 
@@ -120,8 +119,8 @@ impl StoredResend {
 }
 
 impl Session<'_, '_> {
-    /// Requests a resend. So that one random number can produce both kinds, an even `key` selects
-    /// that key, and an odd one all keys.
+    /// Requests a resend of `key` if it is even, and of all keys if it is odd. One random number
+    /// thus produces both kinds of resend.
     pub fn request_resend(&mut self, key: Key) {
         // The request time identifies a resend, so it must be unique. The number of simulated
         // actions so far serves as its seconds.
@@ -136,7 +135,6 @@ impl Session<'_, '_> {
         };
         job.filter.key = key.is_multiple_of(2).then(|| key.to_string());
         self.world.resend.job = Some(job);
-        // Start a new record of what happens during this resend, for the checks.
         self.world.resend_facts = ResendFacts::new(self.world.wal.visible_events());
         self.resender.machine.on_wake();
     }
@@ -151,7 +149,6 @@ impl Session<'_, '_> {
     /// Lets the resender take up to `steps` steps, or fewer if it has to wait.
     pub fn run_resender(&mut self, steps: usize) -> Checked {
         for step in 1..=steps {
-            // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, step < MAX_RESEND_STEPS, "the resender never waits");
             if let Some(order) = self.resender.order.take() {
                 self.step(Input::Resend(order))?;
@@ -277,8 +274,6 @@ impl Session<'_, '_> {
             }
             ResendStep::Read { rows, .. } => {
                 for row in rows.iter().take(MAX_PAGE_ROWS) {
-                    // Tell the checks that the resend has read this row, and has thereby begun its
-                    // key.
                     world.observe_resend_read(row);
                 }
                 let rows = rows

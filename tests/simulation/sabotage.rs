@@ -23,7 +23,8 @@
 //! | `Delivery`, `Duplicate` | An event is lost, altered or invented, or is repeated within a session without a reason |
 //! | `Order`, `Resend` | An event overtakes an earlier one of its key, at its first delivery or within a resend |
 //! | `LastRecord`, `Incomplete` | A key ends on an old event, or is listed as incomplete without a reason |
-//! | `Isolation`, `Timeliness` | A failing destination holds back the confirmed position, or delays others or gets too many requests |
+//! | `Isolation` | Undeliverable events hold back the confirmed position |
+//! | `Timeliness` | A degraded destination delays other events, or gets too many requests |
 //! | `Receipt`, `DeadLetter` | A receipt is missing or false, or a dead letter is sent to its original destination |
 //! | `Drain` | The relay does not finish its work after all faults have ended |
 

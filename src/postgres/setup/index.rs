@@ -41,8 +41,7 @@ ORDER BY indexrelid DESC LIMIT 1";
 /// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`.
 ///
 /// - `tree` lists that index and all indexes that are attached below it.
-/// - `next` picks a partition whose parent has an invalid index in `tree`, and which has attached
-///   no index to it.
+/// - `next` picks an invalid index in `tree`, and a partition that this index does not cover yet.
 /// - `unattached` looks for an index of that partition with the same definition as the parent's
 ///   index. Only the part from `USING` on (`method`) is compared, which the regular expression `$2`
 ///   extracts.

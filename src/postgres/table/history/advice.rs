@@ -23,8 +23,9 @@ pub(super) enum ColumnProblem<'a> {
     /// before.
     Unknown { predecessor: Option<&'a str> },
     /// The name has passed to another column, and the previous one is called `other_name`.
-    /// `swapped_with` is set if the new column was configured under another name, which no column
-    /// has any more.
+    /// `swapped_with` is a second configured name that seems to be part of a swap. For example,
+    /// after renaming `a` to `tmp` and `b` to `a`, the name `a` is ambiguous, `other_name` is
+    /// `tmp`, and `swapped_with` is `b`.
     Ambiguous { other_name: &'a str, swapped_with: Option<&'a str> },
 }
 
@@ -118,9 +119,9 @@ fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>)
         ColumnProblem::NotInRow { predecessor } | ColumnProblem::Unknown { predecessor } => {
             proposal.insert(end_of_chain(proposal, name).to_owned(), predecessor.map(str::to_owned))
         }
-        // The entry `name: name` is left from an earlier swap of names, and confirms only the
-        // column that had the name then. The relay needs a change of the setting to resolve the new
-        // ambiguity, so the proposal removes the entry.
+        // The entry `name: name` confirms that the name means the column that has taken it. If an
+        // earlier migration has left that entry, the proposal removes it instead, because only a
+        // changed entry resolves a new ambiguity.
         ColumnProblem::Ambiguous { .. } if proposal.get(name) == Some(&own_name) => {
             proposal.remove(name)
         }
@@ -311,7 +312,7 @@ pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &st
         .fix(format!("{condition}{change}, and reload the relay"))
 }
 
-/// Returns the instruction to set the table's `former_columns` to this value and reload the relay.
+/// Returns the instruction to set `former_columns` and reload the relay.
 fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String {
     let entry = |(name, former): (&String, &Option<String>)| {
         format!("{}: {}", yaml_name(name), former.as_deref().map_or("null".to_owned(), yaml_name))

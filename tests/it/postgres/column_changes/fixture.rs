@@ -3,8 +3,9 @@
 //!
 //! A test calls `start`, makes one or more deployments, and calls `finish`. A *deployment* is a
 //! series of migrations and changes of the configuration. The application writes to two keys before
-//! it and after each migration. One key's events are delivered immediately. The other's are parked.
-//! They and one scheduled event wait until `finish`, so they live through every migration.
+//! each deployment and after each migration. One key's events are delivered immediately, and the
+//! other's are parked. The parked events and one scheduled event wait until `finish`, so they live
+//! through every migration.
 
 use std::collections::BTreeMap;
 
