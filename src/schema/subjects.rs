@@ -222,9 +222,9 @@ impl Subjects {
 
     /// Records in [`SchemaChanges`] that the events which wait for a refresh must be routed again.
     fn retry_waiting_events(&self, subject: &Subject) {
-        // `end_rule_wait` returns true if events were waiting for a first refresh to check the
-        // subject's encryption rules. A parked event that was retried meanwhile did not wait. It
-        // was rejected and got the longest backoff, so it needs an explicit retry.
+        // If the wait was for the first check of the subject's encryption rules, retry the rejected
+        // events too. A parked event that was retried during that wait may have been rejected again
+        // instead of waiting, and then has the longest backoff.
         if subject.end_rule_wait() {
             self.retry_rejected_events(subject);
         }

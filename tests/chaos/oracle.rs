@@ -70,8 +70,6 @@ impl Walk<'_> {
     pub fn check_invariants(&mut self) -> Result {
         self.read_available_deliveries()?;
         self.check_deleted_rows()?;
-        // No relay may list a key or a table as incomplete unless something has disturbed its
-        // resend.
         self.check_incomplete_lists()
     }
 
@@ -207,9 +205,8 @@ impl Walk<'_> {
     fn read_deliveries(&mut self, to_end: bool) -> Result {
         let mut suspects = Vec::new();
         let began = Instant::now();
-        // A fault excuses late records only for a while after its end, and `remove_expired` below
-        // then forgets the fault. Read to the end first, or a record that arrived in time
-        // would be judged without its excuse.
+        // Read all records before `remove_expired` below forgets a fault. A fault excuses the late
+        // records that arrive until shortly after its end, and some of those may still be unread.
         let to_end = to_end || self.delays.has_expired_fault(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
@@ -276,7 +273,7 @@ impl Walk<'_> {
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
             self.fail_if_any(
-                "phantom: an uncommitted, cancelled or pending event was delivered",
+                "phantom: a delivered event is uncommitted, cancelled or due after the walk",
                 &[relay_and_event],
             )?;
         } else if event.due.is_some_and(|due| time::OffsetDateTime::now_utc() < due) {

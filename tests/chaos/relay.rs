@@ -342,8 +342,9 @@ impl Walk<'_> {
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
             args.extend(["--url", &urls]);
         }
-        // The first port is PostgreSQL's, and the second is the HTTP base port.
-        self.spawn(relay, &args, self.config_with_port(relay, self.server.port), ports[0])
+        let postgres_port = self.server.port;
+        let http_base_port = ports[0];
+        self.spawn(relay, &args, self.config_with_port(relay, postgres_port), http_base_port)
     }
 
     /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails

@@ -82,9 +82,9 @@ impl Worker {
             execution == Execution::Uncertain && is_write(&job),
         );
 
-        // When an operator skips events, the answer warns if a broker may already have them. Here
-        // the skip succeeds but its answer is lost. Without that warning, the operator may
-        // later retry the skipped events, so the checks must tolerate duplicates of them.
+        // The checks must tolerate duplicates of skipped events if the skip's answer is lost. That
+        // answer would have warned the operator that a broker may already have the events. Without
+        // the warning, the operator may retry them.
         if let (Execution::Uncertain, StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {
@@ -96,7 +96,8 @@ impl Worker {
 
         let failure = || Failure::transient("the store failed");
         let answer_for_core = match (execution, &job) {
-            // Recording a rejection is best effort, so its failure is neither reported nor retried.
+            // A successful job keeps its answer. `RecordRejection` is treated like a success even
+            // if it fails, because that write is only best effort.
             (Execution::Complete | Execution::Partial | Execution::OmitsFirst, _)
             | (_, StoreJob::RecordRejection(..)) => answer,
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),

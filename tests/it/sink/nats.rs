@@ -125,12 +125,12 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..1).await;
 
-    // Insert the row again under the same ID: first with its old column `payload`, and then with
-    // another payload.
-    for payload in ["payload", r#"'{"n": 1}'"#] {
+    // Insert the row twice more under the same ID: first with the same payload, and then with a
+    // different one.
+    for payload_sql in ["payload", r#"'{"n": 1}'"#] {
         let reinsert = format!(
             "WITH old AS (DELETE FROM outbox RETURNING *)
-             INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, type, {payload}, created_at FROM old"
+             INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, type, {payload_sql}, created_at FROM old"
         );
         outbox.database.sql().run(&reinsert).await;
     }

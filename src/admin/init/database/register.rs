@@ -70,9 +70,9 @@ impl Init<'_> {
             known_state.entry(table.oid).is_none() && !known_state.registry.matches(&table.name)
         });
         let added: Vec<_> = added.map(Arc::clone).collect();
-        // Only a manual `init` prints this note, because `run --init` has the same options at every
-        // start. It is not a warning, because the Helm chart's hook repeats its options at every
-        // upgrade.
+        // Tell the operator if `--existing` has no effect. `run --init` stays silent, because it
+        // would repeat the message at every start. The Helm chart's hook does repeat it at every
+        // upgrade, so it is only a note, not a warning.
         if added.is_empty()
             && self.options.is_manual
             && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
@@ -196,7 +196,6 @@ impl Init<'_> {
             // slot for the replaced relay.
             store::shards::verify_count(session, &config.source).await?;
         }
-        // `untagged` converts a tagged position back to the real one.
         let confirmed_position = existing_slot
             .as_ref()
             .and_then(|slot| slot.confirmed_flush_lsn)
@@ -242,6 +241,8 @@ impl Init<'_> {
     async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
         let existing = self.decide_existing_rows().await?;
         if !existing.should_backfill {
+            // Record that `init` has created the slot, in case it is interrupted before it stores
+            // the state.
             let record_sql = created_slot::record_sql(self.context.session, name).await?;
             let position = self.create_slot(name, record_sql.as_deref()).await?;
             self.create_state(name, &existing, StartingPoint::NewSlot(position)).await?;
@@ -258,9 +259,10 @@ impl Init<'_> {
         name: &str,
         existing: &ExistingRows,
     ) -> Result<(), Failure> {
-        // A slot would retain WAL during the backfill, so it is deferred if possible. It is needed
-        // now for logical messages, and for an empty outbox, whose rows may be deleted
-        // right after their insert. Only a slot retains those events.
+        // Defer the slot if possible, because it would retain WAL during the backfill. The slot is
+        // needed now if a backfill could miss events. That applies to logical messages. It also
+        // applies if the outbox is empty, because the application may be deleting each row right
+        // after inserting it.
         if self.context.config.source.messages.is_empty()
             && existing.has_rows
             && existing.should_backfill
@@ -359,11 +361,9 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         let mut state = State::default();
-        // Membership is stored only for a set of several shards.
         let awaits_reshard = false;
         let membership = Membership::from_config(source, awaits_reshard);
         state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
-        // The deployment records the relay's sinks, and whether it is a trial.
         let is_own_slot = !matches!(start, StartingPoint::ExistingSlot { is_own: false, .. });
         let deployment = Deployment::of(config);
         state.registry_mut().deployment =
@@ -415,8 +415,9 @@ impl Init<'_> {
                     if let Some(failure) = conflict {
                         return Err(failure);
                     }
-                    // If existing rows are to be skipped, `mark` stays unset: the relay first marks
-                    // those rows as sent, and only then polls by the status column.
+                    // Setting `mark` makes the relay poll by the status column from the start.
+                    // That must wait if existing rows are to be skipped, because the relay first
+                    // has to mark them as sent.
                     if existing.is_decided_by_status_column(table.oid) {
                         state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);

@@ -84,9 +84,9 @@ pub(super) fn parse_host_list(list: &str) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. A later pair overrides an
-/// earlier one, so that could weaken a preceding `sslmode=verify-ca` or `verify-full`. Unlike
-/// libpq, this function then repeats the stricter mode instead.
+/// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. Unlike libpq, it repeats a
+/// preceding `sslmode=verify-ca` or `verify-full` instead, because the last pair wins, and
+/// `require` would weaken the mode.
 fn translate_ssl_true(pairs: Pairs) -> Pairs {
     let mut mode = "require".to_owned();
     let translate = |(key, value): (String, String)| match (&*key, &*value) {

@@ -132,9 +132,9 @@ impl Expiry {
             states.push(changed);
         }
 
-        // Advancing a horizon normally records that earlier rows need no receipt. If no table has a
-        // horizon, the cutoff is stored with the audit's results (`Audit::findings`) instead, so
-        // that the deleted receipts are not taken for missing ones later.
+        // A later audit must not take the deleted receipts for missing ones. The advanced horizons
+        // normally prevent that, but a table that cannot be audited has no horizon. If no table has
+        // one, store the cutoff with the audit's results instead.
         let has_horizons =
             states.iter().flat_map(|it| it.registry.tables.values()).any(|it| it.horizon.is_some());
         if !has_horizons {
@@ -192,7 +192,6 @@ impl<'a> ReceiptOwners<'a> {
         owners
     }
 
-    /// Returns the OIDs of the source's owners.
     fn of(&self, ReceiptSource { oid, name, .. }: &ReceiptSource) -> Vec<u32> {
         let by_oid = self.by_oid.get(oid).into_iter().flatten();
         let by_name = self.by_name.get(name).into_iter().flatten();

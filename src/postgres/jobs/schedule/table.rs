@@ -2,7 +2,7 @@
 //!
 //! After a migration, the configuration, the outbox and the schedule table may each have another
 //! name for the same column. [`ScheduleTable::describe_outbox`] reads the history that relates
-//! them. Without it, the statements use the configured names.
+//! them. Until it has run, the statements use the configured names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -163,7 +163,6 @@ impl ScheduleTable {
             .await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(problem) = row.get(0) else { return Ok(None) };
-        // If the query names no fix, advise running `pgoutbox init` as an administrator.
         let fix = row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned);
         Ok(Some(self.obstacle_failure(problem).fix(fix)))
     }
@@ -228,7 +227,7 @@ impl ScheduleTable {
         column.map_or(name, |it| it.name.as_str())
     }
 
-    /// Returns the words that introduce the error message of a failed query on this table.
+    /// Returns the start of a failed query's error message.
     pub(super) fn error_context(&self) -> String {
         format!("reading `{}`", self.name)
     }
@@ -298,6 +297,7 @@ impl ScheduleTable {
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
                 ("$described_columns$", &text_array(described_columns)),
+                // A row must not be moved if it has lost the value of one of these columns.
                 ("$vital_columns$", &text_array(self.vital_columns())),
                 ("$key_columns$", &text_array(key_columns)),
                 ("$history$", &self.history.sql()),

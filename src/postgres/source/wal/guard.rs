@@ -118,7 +118,6 @@ impl Guard {
         };
         let Ok(reply_sender) = reply_sender else { return };
         if self.queries.owned.is_none() {
-            // The session has no state to store.
             return;
         }
         match timeout(CLOSE_TIMEOUT, self.close()).await {
@@ -247,7 +246,6 @@ impl Guard {
         let confirmed = self.confirmed.borrow().lsn();
         // The relay sends events only while it has had recent contact with the server, because
         // after a long silence, a standby instance may have taken over the slot.
-        // `on_response` records the time of a contact.
         //
         // A login that is refused because of a shutdown counts as contact, since no standby
         // instance can connect either. Any other refusal, such as at `max_connections`, does not
@@ -256,12 +254,12 @@ impl Guard {
             Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
         };
-        // A session without stored state records no response, so silence never stops its sending.
+        // A session without stored state keeps sending however long the server is silent. The
+        // deadline applies only after a first `on_response`, so such a session never calls it.
         if is_contact && self.queries.owned.is_some() {
             self.link.contact.lock().on_response(now);
         }
 
-        // The report has the reader's latest positions.
         let report = self.link.report.lock().take();
         for input in [Input::Confirmed(confirmed), Input::Report(report), input] {
             self.tracker.step(now, input, &mut self.effects);
@@ -287,8 +285,8 @@ impl Guard {
                 }
                 Err(failure) => {
                     // A server that is starting up refuses with the same code. However, a restart
-                    // would have ended the replication connection, and with it
-                    // this session, so here the code means a shutdown.
+                    // would have ended the replication connection, and with it this session, so
+                    // here the code means a shutdown.
                     let is_unreported = self.link.shutting_down_since.borrow().is_none();
                     if is_unreported && failure.error_code() == Some(CANNOT_CONNECT_NOW) {
                         warn!("the server is shutting down");
