@@ -41,9 +41,9 @@ pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
-        // The tests never contact a schema registry, so its settings may remain unresolved. These
-        // are parts of their paths: `].schema.` matches the settings under
-        // `routes[0].schema`, for example.
+        // The tests never contact a schema registry, so its settings may remain unresolved. Each
+        // string below is part of a setting's path, as `].schema.` is of those under
+        // `routes[0].schema`.
         let registry_settings = ["].schema.", ".avro.registry", ".json_schema.registry"];
         sections.iter().any(|section| path.starts_with(section))
             && !registry_settings.iter().any(|setting| path.contains(setting))

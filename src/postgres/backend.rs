@@ -102,7 +102,7 @@ pub struct Postgres {
     standby: Standby,
     /// Measures for how long the slot has not moved while this instance waits for its broker.
     stall_timer: StallTimer,
-    /// Identifies the events that were read from the tables, and that the slot may stream again.
+    /// The digests by which a stream recognizes the events of the overlap.
     overlap: Overlap,
     /// Decides whether a session writes receipts, and keeps those that a failed session has not
     /// stored (`unrecorded`).
@@ -183,8 +183,8 @@ impl Backend for Postgres {
         }
         let mut report = self.wait_until_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
-        // This is a notice about the existing rows that the session will not send, if there are
-        // any. It is logged below, once the stream has opened.
+        // This notice describes the existing rows that will not be sent. It is logged once the
+        // stream has opened.
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
 
         let action = match &mut report.view {
@@ -194,6 +194,7 @@ impl Backend for Postgres {
         };
         let opened = match action {
             SessionAction::Poll | SessionAction::Backfill => {
+                // With `None`, the call asks the server for its timeline.
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.start_polling(context, action).await?
@@ -236,7 +237,7 @@ impl Backend for Postgres {
         };
         let is_permanent = failed.failure.class() != FailureClass::Transient;
         let is_row_unsendable = is_permanent && failed.source_state.unsendable.is_some();
-        // The next session does not continue the overlap of a failed one.
+        // Forget the overlap's digests. The next stream may then send those events twice.
         self.overlap = Overlap::default();
 
         let is_slot_undecodable = is_row_unsendable || publication::is_missing(&failed.failure);
@@ -414,9 +415,8 @@ impl Postgres {
         failure
     }
 
-    /// Records in the stored state that a slot which the server cannot decode any further is
-    /// abandoned, if `pgoutbox recover` has permitted that. Returns whether it did, in which
-    /// case the next session replaces the slot.
+    /// Gives up an undecodable slot, if `pgoutbox recover` has permitted that. Returns whether it
+    /// did. The stored state then tells the next session to replace the slot.
     async fn abandon_slot_if_permitted(
         &self,
         config: &Config<PostgresConfig>,

@@ -107,7 +107,7 @@ pub struct Preflight {
     pub view: Option<RelayView>,
     /// The shards of the relay's set.
     pub members: Members,
-    /// Whether the configured shard may not run, because its membership in the set could not be
+    /// Whether the configured shard must not run, because its membership in the set could not be
     /// verified or `reshard` has not started it.
     pub is_outside_set: bool,
     /// The other instance that currently holds the lease for polling the tables, if any.
@@ -127,8 +127,8 @@ impl Preflight {
         self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::to_failure)
     }
 
-    /// Reads which sinks are paused into `pauses`, using the SQL `session` of the checks. The relay
-    /// must know that before it starts, because a paused sink needs no broker.
+    /// Loads the stored pauses into `pauses`, using the SQL `session` of the checks. The relay must
+    /// know them before it starts, because a paused sink needs no broker.
     ///
     /// Fails with [`Self::first_error`] if a check has failed, or else if the pauses cannot be
     /// read.
@@ -260,9 +260,8 @@ impl Preflight {
     /// Records which other instance holds the polling lease. For a validation, it also reports the
     /// gaps, and the events that column migrations affect.
     ///
-    /// It does nothing in two cases. A state that was restored from a dump is not *trusted* to say
-    /// which rows are processed. A state in the oldest format (`V0`) records only that the slot
-    /// existed.
+    /// It skips a state that was restored from a dump, which cannot say which rows are processed.
+    /// It also skips the oldest format (`V0`), which records only that the slot existed.
     async fn check_stored_state(
         &mut self,
         context: &Context<'_>,
@@ -293,7 +292,7 @@ impl Preflight {
 }
 
 /// Runs all checks on a new SQL session. Returns their results, and the session for further checks
-/// unless connecting failed. Every failure is reported as a finding.
+/// unless connecting failed. It never returns `Err`, because every failure becomes a finding.
 pub async fn preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -338,8 +337,8 @@ pub async fn check_reload(
     if let Some(session) = &session {
         let context = Context { config, settings, session, catalog_cache: &report.catalog_cache };
         if config.source.mode == SourceMode::Wal {
-            // The running relay frees its walsender, even if it streams from a temporary slot or
-            // from another one than `config` names.
+            // Ignore a shortage of walsenders if the running relay has one, because the reload
+            // frees it. That holds even if its slot is temporary, or is not the one in `config`.
             if login::Walsenders::read(&context).await?.is_one_held_by_relay {
                 report.findings.retain(|finding| finding.subject != "`max_wal_senders`");
             }

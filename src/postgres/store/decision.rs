@@ -104,8 +104,8 @@ async fn untrusted_state_failure(
         let mut accepted = view.clone();
         accepted.trust_stored_state(source);
         let remaining = UnprocessedRows::count(session, source, Some(&accepted)).await?;
-        // State in the current format stays trusted after `pg_upgrade`, so an upgrade can only
-        // explain an earlier release's state.
+        // Suggest `pg_upgrade` as the cause only if an earlier release wrote the state. State in
+        // the current format stays trusted after `pg_upgrade`.
         let has_earlier_format = stored.saved_state.is_none();
         let harmless_cause = if has_earlier_format && stored.has_new_system_identifier() {
             "the server was only upgraded with `pg_upgrade`"

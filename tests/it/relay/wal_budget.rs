@@ -19,7 +19,7 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 
-/// Creates the servers and the settings. `source` has additional settings for `source.postgres`.
+/// `source` has additional settings for `source.postgres`.
 async fn create_fixture(sink: OutageSink, source: Value) -> OutageFixture {
     let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
     fixture.settings = fixture
@@ -57,7 +57,6 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
         fixture.write(20, 3, unrelated_bytes).await;
         wait_all_confirmed(&fixture).await;
     }
-    // All three writes of 20 events are parked.
     assert_eq!(fixture.parked_count().await, 60);
 
     // Delete the rows, so that the events exist only in `pgoutbox.parked`. `pgoutbox wait` must
@@ -102,9 +101,10 @@ async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event(
 async fn a_long_outage_on_neon_parks_events_within_the_budget() {
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1GiB"})).await;
-    // Neon drops a slot that lags by too many snapshot files of logical decoding, so there the
-    // relay also parks once an outage has lasted too long. Imitate Neon's setting. A limit of one
-    // file allows an outage of just under 2 s, which the status rounds down.
+    // On Neon, the relay parks in a long outage even if the budget is not exceeded, because Neon
+    // drops a slot that lags by too many snapshot files of logical decoding. Imitate Neon's
+    // setting. A limit of one file allows an outage of just under 2 s, which the status rounds
+    // down.
     let name = fixture.database.name();
     let set_limit =
         format!("ALTER DATABASE {name} SET neon.logical_replication_max_snap_files = 1");

@@ -53,8 +53,8 @@ pub(super) struct NewRows<'a> {
     /// as old rows that were restored from another server. It also excludes the rows that a
     /// row filter or an operator has left out.
     filter: String,
-    /// A transaction ID that is older than the commits of all new rows, so that a migration before
-    /// it cannot have dropped their values. See [`PageQuery::caught_up_xid`].
+    /// The value for [`PageQuery::caught_up_xid`]. All new rows were committed after this
+    /// transaction ID was assigned, so an earlier migration cannot have dropped their values.
     caught_up_xid: u64,
 }
 
@@ -91,8 +91,6 @@ impl<'a> NewRows<'a> {
             order,
             ranges,
             caught_up_xid: state.caught_up_xid(table),
-            // The first condition excludes the rows that count as processed whatever their `xid`,
-            // and the second those that are left out.
             filter: format!(
                 "{} AND {}",
                 from.past_horizon_and_baseline_sql(table),

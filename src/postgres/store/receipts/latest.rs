@@ -65,11 +65,11 @@ pub async fn latest_receipts(
 ) -> Result<Vec<Option<Receipt>>, Failure> {
     let mut latest: Vec<Option<(ScanPosition, Receipt)>> = vec![None; wanted.len()];
     for source in sources {
-        // The position of the last batch that was read. The rest of the source precedes it.
+        // The position of the last batch that was read. The unread batches are older.
         let mut cursor: Option<ScanPosition> = None;
         loop {
-            // An event is unresolved while the rest of this source could have a later receipt than
-            // the one found so far.
+            // An event is unresolved while an unread batch could have a later receipt than the one
+            // found so far.
             let is_unresolved = |found_at: Option<ScanPosition>| match (found_at, cursor) {
                 (Some(found_at), Some(cursor)) => found_at < cursor,
                 _ => true,

@@ -166,9 +166,10 @@ pub(super) fn used_names(
 /// Chooses between a role's two default column names, such as `event_type` and `type`.
 ///
 /// The first *known* name wins. A name is known if the table has such a column, if the history
-/// still binds the name to a column, or if it was used before and `former_columns` mentions it. The
-/// last two cases keep a dropped `event_type` from losing its role to an unrelated column `type`,
-/// if it was vital or `former_columns` explains the drop.
+/// still binds the name to a column, or if it was used before and `former_columns` mentions it.
+///
+/// The last two cases keep an unrelated column `type` from taking the role of a dropped
+/// `event_type`. The history keeps a dropped column's binding unless that column is optional.
 ///
 /// If neither name is known, the result is the first that was ever used, or else the role's own
 /// name.

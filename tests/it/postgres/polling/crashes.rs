@@ -43,8 +43,8 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     let mut reader = Reader::new(&outbox.topics);
 
     for round in 0..small_unless_soak(6, 30) {
-        // The workload's payloads vary in size, up to about 600 bytes. In every second round, the
-        // topic rejects the larger records, so that the relay parks them.
+        // In every second round, the topic rejects the largest records, so that the relay parks
+        // them. Payloads reach about 600 bytes, and the limit also counts keys and headers.
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
         let mut relay = Relay::streaming(&outbox.settings).await;

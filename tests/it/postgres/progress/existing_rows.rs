@@ -61,8 +61,8 @@ async fn a_corrected_condition_applies_to_existing_rows_only(
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
-/// Event 1 is the only row of `outbox`, and its `processed_at` is set. `--existing send` must
-/// therefore send only event 2, the unmarked row of `outbox_2`.
+/// `--existing send` must send no existing row of `outbox`, because its only row is marked. It must
+/// still send event 2, the unmarked row of `outbox_2`.
 async fn a_table_whose_rows_are_all_marked_sends_no_history(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -33,7 +33,7 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     let database = Database::create_on(&postgres.cluster(), "migration").await;
     let sql = database.sql();
     let migration = database.connect().await;
-    // This is only the role's default, which the relay overrides with its own lock timeouts.
+    // The test does not depend on this default, because the relay sets its own lock timeouts.
     sql.run(&format!("ALTER ROLE {} SET lock_timeout = '100ms'", database.name())).await;
     for table in ["tenant_a", "tenant_b"] {
         sql.run(&format!(
