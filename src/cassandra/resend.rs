@@ -4,8 +4,8 @@
 //! A row is *selected* if it matches the request. Unless the request has `--only`, the later rows
 //! of its key, its *followers*, are resent too, so that the key ends with its newest event.
 //!
-//! A request can also name stray rows. Those and `--only` are in `ResendRequest::extension`. A
-//! row's offset is also its event ID.
+//! A request can also name stray rows, in `ResendRequest::extension`. A row's offset is also its
+//! event ID.
 
 use std::sync::Arc;
 
@@ -23,10 +23,8 @@ use crate::primitives::failure::Failure;
 /// request's start.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// The set of the keys of the rows selected so far. A later row with one of these keys is a
-    /// follower.
+    /// The keys of the rows selected so far. A later row with one of these keys is a follower.
     keys: Followers,
-    /// The number of followers so far.
     followers: u64,
 }
 

@@ -44,8 +44,8 @@ pub struct InstanceChannel {
     /// Whether this process has ever tried to store its entry, which it must then remove when it
     /// exits.
     may_have_stored_entry: Arc<AtomicBool>,
-    /// Whether a session has closed cleanly and kept the lease for the next one, which has not
-    /// begun. A process that exits meanwhile may release that lease, because nothing is in flight.
+    /// Whether the relay is between two sessions and still holds the lease, after a clean close. A
+    /// process that exits now may release that lease, because nothing is in flight.
     has_kept_lease: Arc<AtomicBool>,
 }
 
@@ -94,6 +94,7 @@ impl InstanceChannel {
         self.description.send_modify(|entry| entry.config_digest = digest);
     }
 
+    /// Records that the backend is about to store this instance's entry.
     pub fn note_stored_entry(&self) {
         self.may_have_stored_entry.store(true, Ordering::Relaxed);
     }

@@ -10,9 +10,9 @@
 //!                 └── write or nack ──▶ reported as rejected, or returned for a retry
 //! ```
 //!
-//! A reset discards the messages in flight, written or not. A parameter `nth` selects one of the
-//! eligible messages, modulo their number, and the action applies to the oldest such message in the
-//! same lane.
+//! A reset discards the messages in flight, written or not. A parameter `nth` chooses a lane: that
+//! of the nth eligible message, wrapping around. The action applies to that lane's oldest eligible
+//! message.
 //!
 //! Besides the outcomes of messages, the client puts these reports into the core's mailbox:
 //!
@@ -151,7 +151,8 @@ struct InFlight {
 pub struct Client {
     pub mailbox: Mailbox,
     pub observations: Vec<Observation>,
-    /// How many messages the client has accepted for sending, including retries.
+    /// How many messages the client has accepted for sending, including retries. A batch counts
+    /// once per message.
     pub requests: usize,
     /// Whether the core has called `enqueue` in its current step.
     pub was_offered_event: bool,
@@ -259,8 +260,8 @@ impl SinkClient for SharedClient {
         }
     }
 
-    /// Returns the webhook's limit on events in flight. Without batches, it is reached before the
-    /// client is full.
+    /// Returns the webhook's limit on events in flight. Without batches, the core reaches this
+    /// limit before the client has to decline a message.
     fn concurrency(&self) -> Option<usize> {
         let client = self.0.lock();
         client.is_webhook().then_some((MAX_MESSAGES_IN_FLIGHT - 1) * client.batch_size())
@@ -332,8 +333,8 @@ impl Client {
         self.in_flight.is_empty() && !self.has_reports() && !self.is_withdrawing
     }
 
-    /// Returns whether the broker will receive nothing more, apart from withdrawn messages, which
-    /// are in doubt.
+    /// Returns whether a pause may count this sink as drained: nothing is in flight, or a
+    /// withdrawal has left the remaining messages in doubt.
     pub fn is_drained(&self) -> bool {
         self.is_withdrawing || self.in_flight.is_empty()
     }
@@ -583,9 +584,8 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            // A failure's scope says whether the event, its destination or the sink is at fault. An
-            // HTTP error does not reveal that, so `with_sink_scope` makes the scope
-            // unknown if this client models a webhook.
+            // An HTTP error does not reveal whether the event, its destination or the sink is at
+            // fault. A webhook's failure therefore gets an unknown scope.
             self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }

@@ -26,7 +26,7 @@ const MAX_RANGES_PER_REQUEST: usize = 5000;
 
 /// The result of an audit of a group.
 pub struct GroupAudit {
-    /// Requests the resends of the unread rows. The audit also uses its connection.
+    /// The handle for resending the unread rows. The audit also uses its connection.
     pub resends: GroupResends,
     unread_rows: BTreeMap<StrayBucket, UnreadRows>,
 }
@@ -64,9 +64,9 @@ impl GroupAudit {
         lines.collect()
     }
 
-    /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns
-    /// `None` if there are none. `only` is the option `--only`, which omits the later events of
-    /// the rows' keys.
+    /// Plans a resend of the oldest unread rows. A resend ends at the shard's cursor, so the plan
+    /// includes only rows that are behind the cursors of all shards. Returns `None` if there are
+    /// none. `only` is the option `--only`, which omits the later events of the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let shards = self.resends.read_shards().await?;
 
@@ -94,8 +94,7 @@ impl GroupAudit {
             }
         }
 
-        // Fill the request, starting with the oldest minute. `request.from` says where the resend
-        // starts to read each topic, which is the earliest minute in which that topic has a
+        // The resend starts to read each topic at the earliest minute in which that topic has a
         // range.
         let extension = ResendExtension { only, ..ResendExtension::default() };
         let mut request =

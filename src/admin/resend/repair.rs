@@ -18,12 +18,12 @@ impl ResendOptions {
     /// A table that has an entry without a key is resent completely. The remaining entries share
     /// one resend per redirect.
     pub fn plan_repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
-        // Entries with the same scope share a resend. The scope is the redirect, and the table if
-        // all of it is resent.
+        // Entries with the same scope share a resend. A scope is a pair: the redirect, and the
+        // table to resend completely, if any.
         let scope_of = |entry: &IncompleteEntry| {
-            // An entry without a key requires its whole table to be resent, unless it is
-            // *rerouted*: the current routes do not use its destination, so no resend can repair
-            // it.
+            // An entry without a key requires its whole table to be resent. The exception is a
+            // *rerouted* entry, whose destination the current routes do not use. No resend can
+            // repair such an entry.
             let needs_whole_table = entries.iter().any(|other| {
                 other.key.is_none()
                     && !other.is_rerouted()

@@ -31,7 +31,7 @@ impl DiscoveredSetup {
             }
         }
         lines.extend(web_ui.map(|address| format!("web UI: http://{address}")));
-        // The database had no outbox table at first, so the trial has created an empty table.
+        // The trial has created the missing table, which is still empty.
         if self.lacks_table() {
             lines.push(format!(
                 "to try it: INSERT INTO {} (aggregate_type, aggregate_id, event_type, payload) \
@@ -97,6 +97,7 @@ impl DiscoveredSetup {
             ),
         };
 
+        // The trial has created the table that was missing.
         if self.lacks_table() {
             text += &format!("Table {} stays until you drop it.\n", self.table);
         }
@@ -106,8 +107,8 @@ impl DiscoveredSetup {
         text
     }
 
-    /// Returns the command that cleans up after a trial. `relay` is its stored name, or `None` if
-    /// its slot was temporary.
+    /// Returns the command that cleans up after a trial. `relay` is the name of the trial's stored
+    /// relay, or `None` if the slot was temporary.
     fn drop_command(&self, relay: Option<&str>) -> String {
         let mut words = vec!["pgoutbox", "drop", "--trial", "--url", &self.database.url];
         if let Some(name) = relay {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::primitives::unit::{counted, show_seconds};
 
-/// The rate is averaged over this many of the monitor's samples. Only those count in which the
+/// The rate is averaged over this many of the monitor's samples. A sample is kept only if the
 /// number of sent rows has grown.
 const MAX_RATE_SAMPLES: usize = 30;
 
@@ -23,8 +23,7 @@ pub struct BackfillProgress {
     pub seconds_left: Option<f64>,
 }
 
-/// How many of a table's rows have been sent, and how many there are to send, once they are
-/// counted.
+/// A table's number of sent rows, and its total. The total is `None` until the rows are counted.
 pub(super) type TableProgress = (u64, Option<u64>);
 
 /// Follows one backfill across its tables.

@@ -41,8 +41,8 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn connect(settings: &Settings, deadline: Instant) -> Result<Self, Failure> {
-        // Both sizes must be set before the TCP handshake. Errors are ignored, because the
-        // connection also works without them.
+        // The sizes of the segments and the receive buffer must be set before the TCP handshake.
+        // Errors are ignored, because the connection also works without them.
         let stream = dial(settings, deadline, |socket| {
             drop(socket.set_tcp_mss(MAX_SEGMENT_BYTES));
             drop(socket.set_recv_buffer_size(receive_buffer::handshake_size()));

@@ -46,8 +46,8 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
-        // The faults become this instance's first sink test. An outage among them lets
-        // `start_pipeline` continue without the broker.
+        // The probe counts as this instance's first sink test. If it has found an outage,
+        // `start_pipeline` may continue without the broker.
         self.reload_faults = Some(faults.iter().map(sink_test::describe_fault).collect());
         let outage = faults.iter().find(|fault| fault.failure.class() == FailureClass::Transient);
         self.sink_failure = outage.map(|fault| fault.failure.clone());
@@ -136,14 +136,14 @@ impl<B: Backend> Relay<B> {
         // stream. That leaves the stream to another instance, which may be able to reach the
         // broker.
         //
-        // The relay starts without the broker if the sink is paused, and in three other cases. The
-        // first is a reload, which has already started the sink. The second is an outage that the
-        // other instances have too: none of them would do better, and a rollout must be able to
-        // replace them with this one. The third is an exceeded WAL budget, because the relay must
-        // then park events to free the WAL.
+        // The relay starts without the broker if the sink is paused, or in one of these cases:
         //
-        // `startup_failure` is set only in those three cases, and holds the sink's failure from the
-        // previous attempt.
+        // - A reload has already started the sink.
+        // - The other instances have the same outage. None of them would do better, and a rollout
+        //   must be able to replace them with this one.
+        // - The WAL budget is exceeded, so the relay must park events to free the WAL.
+        //
+        // In the listed cases, `startup_failure` is the sink's failure from the previous attempt.
         let has_started_sinks = self.started_sinks.len() == self.config.sinks.len();
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
@@ -204,8 +204,6 @@ impl<B: Backend> Relay<B> {
         for (index, (name, _)) in
             self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
         {
-            // The sink puts its reports in this mailbox, which wakes the driver through
-            // `sink_reports`.
             let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
             let metrics = self.metrics.sink(name).cloned();
             let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;

@@ -8,7 +8,7 @@ use crate::relay::instances::{InstanceEntry, Roster};
 use crate::relay::pause::PausedSink;
 use crate::relay::report::state::{ParkedStatus, State};
 
-/// The most [`Attention`] entries in the active instance's report.
+/// The maximum number of [`Attention`] entries in the active instance's report.
 const MAX_REPORTED_ENTRIES: usize = 10;
 
 /// One instance, as the instance that answers `/status` sees it.
@@ -23,16 +23,16 @@ pub struct InstanceStatus {
     pub is_active: bool,
     /// Whether the instance has a sink fault that another instance does not have.
     pub is_worse: bool,
-    /// Whether the instance has the same configuration as the one that answers. It is `None` if
-    /// both the configurations and the versions differ, because the only difference may be a
-    /// default that has changed between the versions.
+    /// Whether the instance has the same configuration as the one that answers. It is `None` if the
+    /// configuration differs and the version does too, because a changed default may then be the
+    /// only difference.
     pub has_same_config: Option<bool>,
     /// The other fields as one line, which `pgoutbox status` and the web UI show.
     pub description: String,
 }
 
 impl InstanceStatus {
-    /// Lists this instance, whose entry is `own`, and the others, sorted by name.
+    /// Lists this instance (`own`) and the others, sorted by name.
     pub(super) fn list(own: &InstanceEntry, roster: &Roster) -> Vec<Self> {
         let mut list = vec![Self { is_this: true, ..Self::of(own, own) }];
         for other in &roster.others {

@@ -11,8 +11,8 @@ use crate::config::{AmazonConfig, AmazonService};
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::{Mailbox, Report, TestStartDetails};
 
-/// Inspects the destinations in `names`, which has the routes' queue or topic names that contain no
-/// template placeholder. If one fails, a report in `mailbox` names it.
+/// Inspects the destinations in `names`: the routes' queue or topic names without placeholders. If
+/// one fails, a report in `mailbox` names it.
 pub(super) async fn inspect(
     client: &AmazonClient,
     names: &[String],
@@ -46,8 +46,8 @@ pub(super) async fn inspect(
 async fn verify_destination(client: &AmazonClient, name: &str) -> Result<Option<Failure>, Failure> {
     // Delivery needs a queue's URL, so here a missing permission is an error.
     client.resolve(name).await?;
-    // SQS also reports denied access as a missing queue. This queue has just been found, so such an
-    // error must mean denied access here.
+    // SQS can answer that a queue is missing when it denies access. `resolve` has just found this
+    // queue, so that answer can only mean denied access.
     let is_queue = client.config.service == AmazonService::Sqs;
     match client.attributes(name).await {
         Ok(attributes) => Ok(subscription_warning(name, &attributes)),
@@ -59,6 +59,7 @@ async fn verify_destination(client: &AmazonClient, name: &str) -> Result<Option<
 }
 
 fn nothing_verified_note(service: AmazonService) -> Failure {
+    // `word` is "queue" or "topic".
     let word = service.name_rules().word;
     Failure::fixable(format!(
         "no route has a fixed {word} name, so the endpoint and the permissions are not checked; \

@@ -1,8 +1,7 @@
 //! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script
 //! is never run.
 //!
-//! A connector can be in any word or here-document, whichever command receives it, or in
-//! environment variables.
+//! A connector can be in any word or here-document of any command, or in environment variables.
 //!
 //! The lexer in `shell` rewrites a variable whose value it does not know as `${env:NAME}`.
 
@@ -75,8 +74,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     Ok(())
 }
 
-/// Returns the part of `word` that may hold a connector, without a `-d` or `NAME=` before its JSON.
-/// Returns `None` if such a prefix is followed by a single line that is not JSON.
+/// Returns the part of `word` that may hold a connector. A leading `-d` or `NAME=` is removed if
+/// JSON follows it. Returns `None` if such a prefix is followed by a single line that is not JSON.
 fn embedded_text(word: &str) -> Option<&str> {
     static LEAD: LazyLock<Regex> = LazyLock::new(|| static_regex(r"^(-d|[A-Za-z0-9_-]+=)"));
     match LEAD.find(word).and_then(|lead| word.get(lead.end()..)) {

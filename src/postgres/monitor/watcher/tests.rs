@@ -5,8 +5,8 @@
 //! lost. In the tests of forecasts, the WAL grows by 1 MiB/s, so a forecast in seconds equals the
 //! space that is left in MiB.
 //!
-//! The forecast allows 120 s for parking to release the slot. `parking_headroom` is how much more
-//! WAL can be written before parking reaches its limit.
+//! The forecast expects parking to release the slot 120 s after the lag exceeds the WAL budget.
+//! `parking_headroom` is how much more WAL can be written before parking reaches its limit.
 
 use serde_json::json;
 
@@ -63,7 +63,6 @@ impl Fixture {
         Self { watcher, relay: relay_status(), disk: DiskSample::default() }
     }
 
-    /// Records `sample` as taken at the time `seconds`, and returns its report.
     fn report_at(&mut self, seconds: u64, sample: ServerSample) -> SlotReport {
         let now = Duration::from_secs(seconds);
         self.watcher.record_sample(now, &sample);
@@ -102,7 +101,7 @@ fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
         !requests_listing(1, ServerSample { lists_wal: false, ..sample_with_lag(MIB) }),
         "they may not be listed"
     );
-    // Some WAL was left unconfirmed before the first sample (look), so only its file can date it.
+    // Some WAL was left unconfirmed before the first sample, so only its file can date it.
     assert!(requests_listing(2, sample_with_lag(MIB)), "before the first look something was left");
     // The end of the WAL moves backwards, as if another server had answered, so the watcher
     // discards its earlier samples. The slot has confirmed all WAL, so there is no WAL whose
@@ -295,7 +294,7 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }
 
-/// A slot that keeps advancing normally gets no forecast. Once the parking table is full
+/// Normally, a slot that keeps advancing gets no forecast. Once the parking table is full
 /// (`StoreUnavailable`), the slot will advance no further, so its remaining 50 MiB are expected to
 /// fill.
 #[test]

@@ -85,8 +85,9 @@ impl PauseFollower {
         state.finished_reads += 1;
 
         let current = self.channel.current();
-        // Another read has finished during this one, so this result may be outdated. Without such
-        // an overlap, even a lower revision applies, because the database has then lost a change.
+        // If another read has finished during this one, this result may be outdated, so only a
+        // higher revision is accepted. Otherwise the result is current, even if a failover has
+        // lowered the revision.
         if has_overlapped && pauses.revision <= current.revision {
             return;
         }

@@ -3,7 +3,7 @@
 //! them.
 //!
 //! A table is *replaced* if it was renamed aside and another table, its *successor*, has taken its
-//! name. The replaced table is that one's *predecessor*, and is *superseded* once the successor
+//! name. The replaced table is the successor's *predecessor*. It is *superseded* once the successor
 //! need not wait for its rows. The module `replacement` has the rules.
 //!
 //! A table's entry in the registry remembers:
@@ -50,15 +50,13 @@ impl State {
     /// configuration does not read.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
-        // Remember the OID and name of each dropped table. To allow for a rename and a restore, the
-        // audit lets the receipts of a table that it does not know match the rows of any table.
-        // The receipts of a dropped table must not match in that way.
+        // Remember each dropped table, so that the audit does not credit its receipts to another
+        // table. `retire_table` explains how that could happen.
         for oid in &catalog.dropped {
             self.retire_table(*oid);
         }
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
-            // Record which logical messages the relay streams.
             registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
         }
         registry.publication.clone_from(&source.publication);
@@ -97,6 +95,7 @@ impl State {
             }
         }
         for oid in self.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+            // The poller must finish this replaced table before it reads the successor.
             if self.waiting_successor(source, catalog, oid).is_some() {
                 self.pin_for_drain(oid);
                 continue;
@@ -271,9 +270,11 @@ impl State {
     /// confirmed that position. It also pins them if the server `is_upgraded`, because `pg_upgrade`
     /// recreates slots.
     ///
-    /// The relay either stores a position before it confirms it, or confirms a tagged position, so
-    /// any other was set by another client. A tag of 2 bytes instead of 1 also says that
-    /// receipts were discarded, and that their rows still need an exemption.
+    /// The relay confirms only positions that it has already stored, and tagged positions. If the
+    /// slot is at any other position, another client has moved it.
+    ///
+    /// A position that is 2 bytes short, instead of 1, also says that receipts were discarded.
+    /// Their rows still need an exemption.
     pub fn reconcile_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
         let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
         else {
@@ -285,9 +286,8 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
-            // If the old slot had sent only the older events of a key again, in the overlap after a
-            // backfill, the newer ones will never follow, so this schedules a repeat of that
-            // backfill.
+            // Repeat any backfill whose overlap was cut short. The old slot may have sent a key's
+            // older events again, and the newer ones will now never follow.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
             // `was_invalidated` is set only if PostgreSQL invalidated the slot and the relay itself
@@ -333,7 +333,6 @@ impl State {
             let mut entry = known.cloned().unwrap_or_else(|| {
                 TableEntry::new(table, Progress::default(), /* pin */ None)
             });
-            // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
             // A `caught_up_xid` of 0 says that the unread rows can be of any age.

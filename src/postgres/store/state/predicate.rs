@@ -15,8 +15,8 @@
 //! If a table's entry has a `mark`, the table is polled by that status column, which then decides
 //! which rows are processed.
 //!
-//! A backfill has three *phases*. `Stable` and `Recent` read the rows without an order value, and
-//! `Ordered` reads the others; see [`BackfillPhase`].
+//! A column has *lost its name* if it was renamed or dropped after the [`Table`] was read from the
+//! catalog.
 
 use super::{
     BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
@@ -62,16 +62,14 @@ impl State {
     }
 
     /// Like [`State::row_filter_sql`], but true for every row if a column in the filter has lost
-    /// its name, as by a rename, since `table` was read from the catalog. No index can serve this
-    /// condition.
+    /// its name. No index can serve this condition.
     fn possible_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) OR {}", table.has_lost_names_sql(&filter)))
     }
 
     /// Like [`State::row_filter_sql`], but false for every row if a column in the filter has lost
-    /// its name since `table` was described. This keeps the relay from marking another relay's
-    /// rows.
+    /// its name. This keeps the relay from marking another relay's rows.
     pub fn certain_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) AND NOT {}", table.has_lost_names_sql(&filter)))
@@ -119,9 +117,10 @@ impl State {
                 || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
-    /// Returns the condition for the events that no selection has excluded. Where an outdated
-    /// column name could skip rows permanently, the SQL raises an error if that column has lost
-    /// its name since `table` was described; see [`Table::require_names_sql`].
+    /// Returns the condition for the events that no selection has excluded.
+    ///
+    /// A column that has lost its name can make the condition miss rows. If those rows would never
+    /// be read again, the condition raises an error instead; see [`Table::require_names_sql`].
     pub fn selected_sql(&self, table: &Table) -> Condition {
         let selected = self.unguarded_selected_sql(table);
         let has_selections = self.pin_of(table.oid).is_some_and(|pin| !pin.selections.is_empty());
@@ -138,7 +137,7 @@ impl State {
     fn unguarded_selected_sql(&self, table: &Table) -> Condition {
         let events = self.row_filter_sql(table);
         let Some(entry) = self.entry(table.oid) else { return Condition::from_sql(events) };
-        // A selection applies only to the rows that the progress `scope` covers, so all later rows
+        // A selection does not apply to the rows that were written after its `scope`, so those
         // pass. The newline ends any `--` comment in an operator's condition.
         let term = |selection: &Selection| {
             let condition = entry.numbered(selection, table).current_sql(table);
@@ -216,9 +215,9 @@ impl State {
         };
 
         // The subquery builds a JSON object that maps each key to the order value of its first
-        // unprocessed row. A processed row is sent if its own order value is higher than
-        // that of its key in this object. Because of the `OR`, the server runs the subquery
-        // only once it meets a processed row.
+        // unprocessed row. A processed row is sent if its own order value is higher than that of
+        // its key in this object. Because of the `OR`, the server does not run the subquery until
+        // it meets a processed row.
         let key = format!("concat({hash})");
         format!(
             "({unprocessed} OR {} AND {order} > ((
@@ -289,8 +288,8 @@ impl State {
     }
 
     /// Returns a selection that excludes the rows that the table's backfill has settled, or `None`
-    /// without a valid cursor by the order column. It tests `tableoid`, so it can be applied to
-    /// a table of which this one has become a partition.
+    /// without a valid cursor by the order column. The selection tests `tableoid`, so it also works
+    /// on the parent if this table becomes a partition.
     pub(super) fn selection_after_cursor(&self, table: &Table) -> Option<Selection> {
         // The cursor is valid only if the table still has the order column that its entry records.
         let entry = self.entry(table.oid).filter(|it| it.order == table.order_attnum())?;

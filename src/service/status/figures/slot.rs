@@ -84,8 +84,8 @@ pub(super) const SLOT_UNLIMITED_WAL_BYTES: MetricDefinition = MetricDefinition {
 };
 
 /// Measures how much more WAL can be written before the slot may be lost. Its rules fire on low
-/// values, so they get infinity, which resolves the alert, if there is no limit or no slot left to
-/// lose.
+/// values. If there is no limit, or no slot left to lose, they get infinity, which resolves the
+/// alert.
 pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sampled_slot()?.safe_wal_size? as f64),
     value_for_rules: |readings, value| {
@@ -240,8 +240,8 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
     value_for_rules: measured_value,
     symptom: |readings, _| {
         let slot = readings.relay.stream_name();
-        // The list has a cause and a fix for each standby server without a valid copy of the slot.
-        // The first becomes the headline.
+        // Each standby server without a valid copy of the slot has a cause and a fix. `standby`
+        // explains them all, with the first cause as its headline.
         let standby = Explanation::from_advice_list(readings.monitor.unsynchronized_standbys())?;
         let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
         Some(Explanation::new(headline).with_details(standby.details).with_fix(standby.fix))
@@ -312,7 +312,6 @@ fn is_active_or_backfilling(readings: &Readings) -> Option<bool> {
     readings.relay.slot.is_some().then_some(is_active || sample.backfill.is_some())
 }
 
-/// Returns the age of the oldest transaction that holds the slot back, or 0 if there is none.
 fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
     sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
 }

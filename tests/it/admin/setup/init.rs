@@ -14,16 +14,15 @@ on_postgres!(
 );
 on_each_postgres!(init_creates_everything_that_check_requires);
 
-/// How long `init` may wait for the slot's creation. It looks up the blocking transaction every 5
-/// s, so the second lookup races with this timeout, and may find that nothing is waiting any more.
-/// The error must name the transaction even then.
+/// How long `init` may wait for the slot's creation. `init` looks up the blocking transaction every
+/// 5 s, so this timeout deliberately coincides with the second lookup. The error must name the
+/// transaction even if that lookup finds nothing.
 const SLOT_TIMEOUT: &str = "10s";
 
 /// Describes what `init` creates, as sorted rows that can be compared between databases because
 /// they omit the names that differ. The parts of the query cover the tables' columns, the
 /// publication, the relay's row in `pgoutbox.relay` (`marker`), the slot and the role's privileges.
-/// The `UNION` forces each part into the same five columns, so their names and positions have no
-/// meaning.
+/// The `UNION` forces each part into the same five columns, so the column names have no meaning.
 async fn describe_setup(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
@@ -261,8 +260,8 @@ async fn init_and_check_describe_the_tables_again_only_after_a_change(server: Se
         count
     };
 
-    // The first `init` describes the tables at its start, after it has published them and granted
-    // access, and in the transaction that writes the relay's state.
+    // The first `init` describes the tables three times: at its start, after publishing them and
+    // granting access, and while it writes the relay's state.
     init(&database, &settings, &[]).await;
     assert_eq!(descriptions_since_last_call().await, "3");
 
