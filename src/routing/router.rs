@@ -428,9 +428,8 @@ fn route_row(
         row.check_defect(defect_column)?;
     }
 
-    // A dropped event needs no ID or payload, so it returns at once. A failure to find a route is
-    // kept in `matched_route` until the ID and the payload have been checked, because a missing
-    // one is reported in preference to that failure.
+    // A dropped event needs no ID or payload, so it returns at once. An error from matching is
+    // returned only later, because a missing ID or payload is reported first.
     let matched_route = match plan.routes.first_match(row) {
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
         Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
@@ -438,8 +437,7 @@ fn route_row(
         Err(error) => Err(error),
     };
 
-    // The ID or payload may be absent because the row was too large, in which case the size is
-    // reported.
+    // If the ID or payload is absent from an oversized row, the size is reported instead.
     let Some(id) = row.id() else { return Err(row.size_error().unwrap_or(RoutingError::NoId)) };
     if *row.event.shape.role(Role::Payload) == RoleSource::Missing {
         return Err(row.size_error().unwrap_or(RoutingError::NoPayload));

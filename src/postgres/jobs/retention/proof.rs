@@ -1,8 +1,8 @@
 //! Compares a table's expired rows with the receipts, before a pass of retention deletes any of
 //! them.
 //!
-//! An uncompared row needs a receipt, but the comparison may have missed it: the row expired or was
-//! written too recently, or its partition was attached too recently.
+//! The comparison can miss a row that has only just expired or been written, or whose partition has
+//! only just been attached. If such a row needs a receipt, it is kept as uncompared.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -65,8 +65,6 @@ impl ReceiptProof {
         let connected_role = None;
         let access = ReceiptAccess::read(session, connected_role).await?;
         let expectations = TableReader::expectations(readers);
-        // `progress.horizon` is the ID of the oldest open transaction. A row is "past" it if that
-        // or a later transaction wrote the row.
         let progress = Progress::now(session).await?;
         let mut proof = Self {
             may_list: access == ReceiptAccess::Ready,
@@ -74,8 +72,8 @@ impl ReceiptProof {
             ..Self::default()
         };
         if access == ReceiptAccess::Denied {
-            // Without access to the receipts, cleaning fails if any row needs one or may be listed
-            // as unaccounted.
+            // A role that cannot read the receipts may clean only if they are unused: no row needs
+            // a receipt, and the list of unaccounted rows is empty.
             let rows_need_receipts =
                 expectations.iter().any(|it| it.receipts_needed_since.is_some());
             require_unused(session, rows_need_receipts).await?;

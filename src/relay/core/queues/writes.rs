@@ -25,7 +25,6 @@ use crate::relay::parked::{ParkedState, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
 const PARKING_DELAY: Duration = Duration::from_secs(10);
-/// How long to wait after a failed write before the next one.
 const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
 /// An oversized event is stored as a reference to its outbox row. If that row is missing, the write
 /// is repeated after this time, because the slot can deliver a row before queries see it.
@@ -145,7 +144,6 @@ impl Queues {
             return Vec::new();
         }
 
-        // Decide which queues to write, and how.
         let plan = |(id, held): (&QueueId, &HeldEvents)| {
             let first = held.events.front()?;
             // If a test caps the backoffs, the delay shrinks to a third of that cap, so that an
@@ -153,8 +151,6 @@ impl Queues {
             let is_overdue =
                 now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
-            // The allowance limits only the optional parking of events whose destination is
-            // unavailable.
             let uses_allowance = required.is_none()
                 && !held.is_halted()
                 && allowance < u64::MAX
@@ -299,9 +295,9 @@ impl Queues {
             // need not wait.
             Flush::Overdue => is_overdue || held.events.front()?.state == ParkedState::Dead,
             Flush::All | Flush::ForStop => true,
-            // The request only has to find the events in the store, which it does already if each
-            // has an up-to-date copy there. A dead letter is written in any case,
-            // because it awaits no retry and only this write settles it.
+            // Events with up-to-date copies need no write, because the operator's request finds the
+            // copies. A dead letter is written in any case, because it awaits no retry and only
+            // this write settles it.
             Flush::ForRequest => {
                 !self.is_copied(held) || held.events.front()?.state == ParkedState::Dead
             }
@@ -395,8 +391,9 @@ impl Queues {
     }
 
     /// Returns the queues whose held events may be written now, regardless of the store's limits.
-    /// This leaves out a queue that waits for [`MISSING_ROW_DELAY`], and a key whose final page
-    /// may be in a retry (see `BlockedKey::accepts_writes`).
+    /// This leaves out a queue that waits for [`MISSING_ROW_DELAY`]. It also leaves out a key that
+    /// may be retrying its last stored page, because further writes would keep a busy key blocked
+    /// forever ([`BlockedKey::accepts_writes`]).
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
             let is_delayed = held.next_write_at.is_some_and(|at| now < at);

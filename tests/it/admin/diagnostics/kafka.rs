@@ -24,7 +24,7 @@ async fn topics_that_reject_or_lose_events_are_reported() {
             wait_for_warning(&healthy.settings, &["sink `events`", &topic, &setting_words, words])
                 .await;
 
-        // Applying the setting from the fix's `kafka-configs.sh` command removes the warning.
+        // Applying the fix's setting removes the warning.
         let command = code_spans(&fix).remove(0);
         assert!(command.starts_with("kafka-configs.sh --bootstrap-server"), "{command}");
         let (_, change) = command.split_once("--add-config ").unwrap();
@@ -72,8 +72,8 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
     healthy: &HealthySetup,
 ) {
     let topics = Topics::new(&kafka.brokers(), "copies");
-    // `one` has a single replica. The other two topics have two, of which either too few or all
-    // must acknowledge a write.
+    // `one` has a single replica. `few` accepts a write that only one of its two replicas has, and
+    // `all` needs both.
     topics.create("one", 1, 1, &[]).await;
     topics.create("few", 1, 2, &[("min.insync.replicas", "1")]).await;
     topics.create("all", 1, 2, &[("min.insync.replicas", "2")]).await;

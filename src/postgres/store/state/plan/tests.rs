@@ -1,6 +1,6 @@
-//! States the plan for each kind of table. A case lists the [`Fact`]s in which it differs from the
-//! ordinary one: a streaming relay, and a table that is configured by name, published, readable,
-//! has an order column, and is pinned for an automatic backfill.
+//! Tests which [`TablePlan`] each kind of table gets. A case lists the [`Fact`]s in which it
+//! differs from the ordinary one: a streaming relay, and a table that is configured by name,
+//! published, readable, has an order column, and is pinned for an automatic backfill.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ enum Fact {
     Polls,
     /// The relay has the setting `origin: none`.
     FiltersOrigin,
-    /// The table is configured by a pattern instead of by name.
+    /// The table is configured by a pattern.
     MatchesPattern,
     Unpublished,
     /// The relay's role lacks `SELECT` on the table.
@@ -61,6 +61,7 @@ fn a_gap_in_the_slot_is_surveyed_and_then_backfilled() {
     assert_plan(&[HasTarget], "Backfill");
 }
 
+/// Without a request, the table keeps streaming under [`TablePlan::Watch`].
 #[test]
 fn an_unsafe_backfill_runs_only_on_request() {
     assert_plan(&[Unordered], "Watch(NoOrderColumn)");

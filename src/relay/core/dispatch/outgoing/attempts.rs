@@ -99,9 +99,9 @@ impl SinkDispatcher {
                 self.breakers.on_unavailable(&event.destination.name(), failure, now);
                 LoadSignal::Inconclusive
             }
-            // A request counts at most one failure towards the breakers' thresholds, and only for a
-            // key that was not failing yet. The request's other keys are counted later, if they
-            // also fail in a request of their own.
+            // The breakers count each failing key once, and at most one key per request. If a batch
+            // with the keys A and B fails, A counts now. B's count is deferred until B fails in a
+            // request of its own.
             Some(event) if failure.is_unavailability() => {
                 if !self.is_over_quota(failure) {
                     key_failed_before = self.breakers.record_failed_key(event);
@@ -119,8 +119,9 @@ impl SinkDispatcher {
                 self.breakers.on_failure(event, failure, is_counted, now);
 
                 // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the
-                // breaker of the destination or the sink has opened. No lane is
-                // given, because a sink with slots has no partitions with breakers of their own.
+                // breaker of the destination or the sink has opened. Partitions' breakers are
+                // ignored, because only sinks with request slots use the signal, and they have no
+                // such breakers.
                 let lane = None;
                 let is_overload = failure.kind() != FailureKind::Unavailable
                     || self.breakers.why_open(event, lane).is_some();

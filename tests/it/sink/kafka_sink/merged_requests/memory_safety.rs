@@ -70,20 +70,20 @@ struct Fixture {
     proxy: KafkaProxy,
     outbox: SinkOutbox,
     topics: Topics,
-    /// How many events of the type `order` have been inserted.
+    /// How many orders have been inserted.
     orders: u32,
 }
 
 impl Fixture {
-    /// Starts the relay, and delivers an order for each key.
     async fn start() -> Self {
         let topics = Topics::new(&kafka_brokers(), "valgrind");
         topics.create("order", /* partitions */ 6, /* replicas */ 1, &[]).await;
         topics.create("compacted", 1, 1, &[("cleanup.policy", "compact")]).await;
         let proxy = KafkaProxy::start(&kafka_brokers()).await;
 
-        // A single producer sends all partitions over one connection. A long `producer_expiry`
-        // lets each partition have several batches in flight.
+        // A single producer sends all partitions over one connection. The sink keeps several
+        // batches of a partition in flight only if it knows that the broker will not forget the
+        // producer soon, which `producer_expiry` tells it.
         let sink = json!({"brokers": proxy.address(), "max_producers": 1, "producer_expiry": "1d"});
         let route = json!({"topic": topics.name("order")});
         let outbox = SinkOutbox::create(json!({"kafka": sink}), route.clone()).await;
