@@ -83,7 +83,6 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     // Measure the lateness. The consumer times an event from its field `at`, here the due time, and
     // ignores events without it.
     consumer.begin_phase();
-    // `due` is the due time in the SQL of `schedule`, and `at` is in microseconds since 1970.
     let timed_payload = format!(
         "{PAYLOAD_SQL} || jsonb_build_object('at', (extract(epoch FROM due) * 1000000)::bigint)"
     );

@@ -72,7 +72,7 @@ pub(super) trait Connector: Send + Sync + 'static {
     /// The limit on the total [`Self::message_bytes`] of a batch. A larger event is sent alone.
     const MAX_BATCH_BYTES: usize = usize::MAX;
 
-    /// Returns an upper bound on what the event's message counts towards [`Self::MAX_BATCH_BYTES`].
+    /// Returns an upper bound on the size of the event's message, for [`Self::MAX_BATCH_BYTES`].
     fn message_bytes(&self, _event: &RoutedEvent) -> usize {
         0
     }

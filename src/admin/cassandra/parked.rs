@@ -96,7 +96,6 @@ impl ParkedEvents {
     fn summarize(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
         // For Cassandra, the summary's `schema` is the keyspace.
         let (schema, table) = self.index.table();
-        // `refusal` returns the history of the event's failed deliveries, or `None` if it has none.
         let rejection = record.refusal();
         let rejection = rejection.as_ref();
         let skip = record.skip.as_ref();

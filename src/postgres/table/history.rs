@@ -49,7 +49,6 @@ pub struct ColumnHistory {
     /// The names that each column has had, with the latest one last. A negative number stands for
     /// a column that existed only in the table which this one has replaced.
     names: BTreeMap<i16, Vec<String>>,
-    /// The dropped columns.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<i16, ObservedDrop>,
     /// The columns up to this number are older than the history. Those with higher numbers were
@@ -83,9 +82,8 @@ pub struct ColumnHistory {
     /// so that an entry which was written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
-    /// An entry `NAME: NAME` of `former_columns` confirms that an ambiguous name means the column
-    /// that has taken it. This is the column that had the name when each such entry was first
-    /// seen.
+    /// For each entry `NAME: NAME` of `former_columns`, the column that had the name when the entry
+    /// was first seen. The entry confirms that the ambiguous name means that column.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     confirmed: BTreeMap<String, i16>,
 }
@@ -95,8 +93,8 @@ pub struct ColumnHistory {
 struct ObservedDrop {
     /// The server's next transaction ID. Every row that had the column is older.
     next_xid: u64,
-    /// The highest column number that was known until then. A column with a higher one is proposed
-    /// as the replacement.
+    /// The highest column number that was known until then. The fix for the dropped column suggests
+    /// columns with higher numbers as its replacement.
     last_number: i16,
 }
 
@@ -291,9 +289,12 @@ impl ColumnHistory {
         self.replaced_at.keys().filter_map(|number| self.completed_at(*number)).max()
     }
 
-    /// Returns the columns that the column `number` may have replaced. These are the columns that
-    /// it has displaced, and two kinds of dropped columns that events used: those that were dropped
-    /// when `number` came into use, and those that had displaced the same column before it.
+    /// Returns the columns that the column `number` may have replaced, among those that events
+    /// used:
+    ///
+    /// - the columns that `number` has displaced;
+    /// - the dropped columns that had earlier displaced one of those;
+    /// - the columns that were dropped when `number` came into use.
     fn replaced_by(&self, number: i16) -> impl Iterator<Item = i16> {
         let replaced_at = self.replaced_at.get(&number);
         let displaced = self.displaced_by(number);
@@ -304,10 +305,11 @@ impl ColumnHistory {
         })
     }
 
-    /// Resolves a configured `name` that no column has any more, if its column has taken the
-    /// configured name of a second column. Following that rename would bind both names to one
-    /// column. Returns the second column instead, provided that `former_columns` declares `name` as
-    /// its predecessor.
+    /// Resolves a configured `name` whose column was renamed to another configured name.
+    ///
+    /// Suppose that `a` and `b` are configured, and a migration renames `b` to `c`, and `a` to `b`.
+    /// Following the rename of `a` would bind both names to one column. So `a` resolves to the
+    /// column `c` instead, provided that `former_columns` has the entry `c: a`.
     fn reassigned_column(
         &self,
         name: &str,
@@ -434,8 +436,8 @@ impl ColumnHistory {
     /// column has taken the name.
     ///
     /// A column is *fresh* if the relay has seen it under no other name. A replacement that was
-    /// built and renamed between two observations looks fresh too. It is accepted if it is the ID,
-    /// or if every row has been given a value for it.
+    /// built and renamed between two observations looks fresh too. A fresh column therefore counts
+    /// as a plain replacement if it is the ID, or if every row has been given a value for it.
     fn is_ambiguous(
         &self,
         name: &str,
@@ -476,8 +478,8 @@ impl ColumnHistory {
     }
 
     /// Transfers the history to a table whose columns have other numbers, by matching the columns'
-    /// latest names. A restored dump also keeps the columns in order, so with `is_restored`,
-    /// position identifies those that were renamed just before the dump.
+    /// latest names. With `is_restored`, a column that was renamed just before the dump is matched
+    /// by the order of the columns, which a restore keeps.
     fn renumbered(&self, current: &CurrentColumns, is_restored: bool) -> Self {
         // This history knows only the current names of the columns, and no earlier ones.
         let mut blank = Self::default();

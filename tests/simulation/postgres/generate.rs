@@ -1,7 +1,7 @@
 //! Turns a seed into a history for the PostgreSQL simulation.
 //!
-//! Each history enables only a random subset of the faults, so that some reach states that take
-//! many undisturbed steps.
+//! Each history enables only a random subset of the faults, because some states take many
+//! undisturbed steps to reach.
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
@@ -33,7 +33,6 @@ const CHOICES: &[Choice] = &[
     (2, 0.3, |it| Action::StartCommit(it.connection())),
     (1, 0.3, |it| Action::Rollback(it.connection())),
     (10, 1.0, |it| Action::Write(it.table(), it.key(), it.kind())),
-    // The number selects a row, counting backwards from the newest.
     (2, 0.3, |it| Action::Delete(it.rng.random_range(0..4))),
     // This commits a transaction that touches no outbox table.
     (2, 0.5, |_| Action::Unrelated),
@@ -52,8 +51,6 @@ const CHOICES: &[Choice] = &[
     // next write of receipts.
     (1, 0.15, |_| Action::ToggleReceipts),
     (1, 0.15, |_| Action::FailReceipts),
-    // The values are the number of WAL records that the standby lacks, and whether it has the
-    // slot.
     (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
@@ -94,8 +91,6 @@ pub fn history(seed: u64) -> Vec<Action> {
     let mut rng = SmallRng::seed_from_u64(seed);
     // Each unusual kind of row comes with the probability that a history has it.
     let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
-    // `random_weight` returns 0 for an action that this history does not enable, and otherwise a
-    // random multiple of its weight.
     let weights = CHOICES
         .iter()
         .map(|(weight, probability, _)| random_weight(&mut rng, *weight, *probability));

@@ -46,7 +46,7 @@ pub(super) struct ScheduleHistory {
 #[serde(default)]
 struct RecordedColumn {
     number: i16,
-    /// The column's constant default when the relay first saw it, which the older rows have.
+    /// The constant default in the rows that are older than the column, as first observed.
     initial_default: Option<String>,
 }
 

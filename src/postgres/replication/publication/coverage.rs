@@ -106,6 +106,8 @@ pub async fn coverage(
         coverage.corrected_publish_option = Some(all.join(", "));
     } else if source.sharding.has_multiple_shards() && (publishes("update") || publishes("delete"))
     {
+        // PostgreSQL rejects a published update or delete if the row filter uses a column outside
+        // the replica identity.
         let message = format!(
             "publication `{publication}` of a shard publishes updates or deletes, which its row \
              filter makes fail for the application"

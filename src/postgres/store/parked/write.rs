@@ -1,6 +1,4 @@
 //! Inserts, updates and removes the relay's events in `pgoutbox.parked`, for the store's worker.
-//!
-//! A [`Refusal`] is the history of an event's failed deliveries.
 
 use std::collections::HashSet;
 

@@ -30,8 +30,8 @@ in_both_modes!(
 );
 on_postgres!(a_reload_through_a_pooler_keeps_the_stream);
 
-/// The numbers of the added table's event and of the first event of a `Load`. Both are above those
-/// of the orders that a test writes itself.
+/// The number of the event that `add_table_with_event` writes. Like the numbers of a `Load`, it is
+/// above those of a test's own orders.
 const FIRST_ADDED_TABLE_EVENT: u32 = 1000;
 const FIRST_LOAD_EVENT: u32 = 2000;
 
@@ -83,7 +83,7 @@ async fn a_reload_through_a_pooler_keeps_the_stream(server: Server) {
 async fn the_command_names_the_instances_with_another_configuration(server: Server, mode: Mode) {
     let fixture = Fixture::new(server, mode).await;
     let mut active = Instance::start_active(&fixture.settings).await;
-    // With no other instance listed, the command notes that those of earlier releases never are.
+    // If it finds no other instance, the command notes that it cannot list earlier releases.
     assert_contains(&active.reload(&fixture.settings), "earlier releases cannot be listed");
 
     // The instances listen on different ports, which is not a difference in configuration.

@@ -1,8 +1,8 @@
 //! Checks the rows that are read from the table for values that a migration may have lost, and
 //! describes the migrations that an operator should know of.
 //!
-//! A [`Replacement`] is a vital column that has replaced an earlier one. A row must wait if it has
-//! a blank there, or a key that differs from the one in the old column.
+//! A row must wait if it has a blank in a [`Replacement`], or a key that differs from the one in
+//! the old column.
 
 use super::ColumnResolver;
 use crate::outbox::Tuple;
@@ -156,8 +156,8 @@ impl ColumnResolver {
             name: &column.name,
             index: column.index,
             is_in_key: column.is_in_key,
-            // Outside the key, a default is a value that the migration has chosen for the older
-            // rows, and reorders nothing.
+            // A default counts as a blank only in the key, where it could reorder events. Elsewhere
+            // it is the value that the migration has chosen for the older rows.
             defaults: if column.is_in_key {
                 self.known_defaults(column.number)
             } else {
