@@ -158,14 +158,15 @@ impl PartialEq for AvroSchema {
 impl Index<TypeIndex> for AvroSchema {
     type Output = AvroType;
 
+    // The "compiler" here is the module `compile`.
     #[expect(clippy::indexing_slicing, reason = "the compiler hands out only indexes of this list")]
     fn index(&self, index: TypeIndex) -> &AvroType {
         &self.types[index.0]
     }
 }
 
-/// Returns an output buffer that begins with `prefix`. It has room for as many bytes as the input
-/// has, and 8 more for a length and a union's branch index.
+/// Returns a buffer that begins with `prefix`. Its 8 spare bytes are for a length and a union's
+/// branch index.
 fn output_buffer(prefix: &[u8], input_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(prefix.len() + input_bytes + 8);
     out.extend_from_slice(prefix);

@@ -52,7 +52,7 @@ situations! {
     FailedJob, UncertainWrite, MissingRow, Fenced,
     // An operator skipped or retried an event.
     Skipped, Retried,
-    // A key ended on a resent event.
+    // The check of a key's last record found a resent event.
     ResendChecked,
     // New events of a key arrived during its resend, which has to send them again after the old
     // ones.
@@ -68,8 +68,7 @@ situations! {
     CarriedReceipts,
     // Parked events got new routes, or one key had parked events both with and without a route.
     Rerouted, UnroutedAndRouted,
-    // A backfill, which the simulation calls a *table read*, parked events, or began while later
-    // events were parked.
+    // A table read parked events, or began while later events were parked.
     TableReadParked, TableReadBeforeParked,
     // No destination accepted events, or the core probed the destinations behind a full window.
     Outage, Lookahead,
@@ -88,7 +87,7 @@ situations! {
     ResendAwaitedVisibility, ResendAwaitedBacklog,
     // The configuration changed in a history in which one process had taken over from another.
     ReconfiguredAfterTakeover,
-    // The store reported a barrier as durable before the stream had reached it.
+    // While the core awaited a barrier, the store reported a durable position ahead of the stream.
     DurableAheadOfStream,
     // Kafka expired a producer's state, or rejected a sequence number.
     ProducerExpired, OutOfOrderSequence,
@@ -122,7 +121,7 @@ pub enum Exemption {
 /// The counts of one history, or the sum over many.
 #[derive(Debug)]
 pub struct Coverage<S = Reached> {
-    /// The number of histories, by the index of their situation.
+    /// How many histories reached each situation, in the order of [`Situation::ALL`].
     histories: Vec<u64>,
     exempted_events: BTreeMap<Exemption, usize>,
     situations: PhantomData<S>,

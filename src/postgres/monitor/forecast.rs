@@ -67,8 +67,8 @@ impl WalGrowth {
     }
 
     /// Records that the WAL has reached `position`. `retained_from` is the slot's `restart_lsn` or
-    /// the archiver's position. `confirmed` is the slot's `confirmed_flush_lsn`, whose movement
-    /// shows that a client is reading before `restart_lsn` first moves.
+    /// the archiver's position. `confirmed` is the slot's `confirmed_flush_lsn`. It reveals a
+    /// reader early, because it moves sooner than `restart_lsn`.
     ///
     /// A position before the previous one comes from another server, so the history is then
     /// discarded. It is also discarded if `now` is not after the previous sample's time.

@@ -122,7 +122,6 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 Avro::TimestampMicros(long >> 12),
             )
         }
-        // These are an array and a map, with up to three items.
         kind @ (12 | 13) => {
             let (schema, ..) = generate(inner_seed, depth + 1, rng);
             let (json, avro): (Vec<_>, Vec<_>) = (0..rng.random_range(0..4))
@@ -139,7 +138,6 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 ),
             }
         }
-        // This is a union of `null`, a random type and `boolean`, with a value of a random branch.
         14 => match (generate(inner_seed, depth + 1, rng), rng.random_range(0..3)) {
             // A union may contain neither a union nor a second `boolean`, so such a type is
             // returned by itself.
@@ -331,8 +329,9 @@ fn a_decimal_string_in_a_named_branch_is_rejected_if_it_may_be_raw_bytes() {
     let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
     // Avro's JSON encoding would read "09" as the two bytes 0x30 and 0x39.
     assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
-    // These are unambiguous. In order, they name no branch, are not a string, have exactly the
-    // type's two decimal places, and would exceed the precision if read as bytes.
+    // These values are unambiguous. The first names no branch, and the second is not a string. The
+    // third has exactly the type's two decimal places. The fourth would exceed the precision if it
+    // were read as bytes.
     for json in
         [r#""09""#, r#"{"bytes": 9}"#, r#"{"bytes": "9.00"}"#, r#"{"bytes": "9.000000000"}"#]
     {
@@ -340,6 +339,7 @@ fn a_decimal_string_in_a_named_branch_is_rejected_if_it_may_be_raw_bytes() {
     }
 }
 
+/// The tag is the field `type`, whose enum has a different symbol in each record.
 #[test]
 fn a_tag_selects_among_records_with_the_same_fields() {
     let branch = |name: &str| {

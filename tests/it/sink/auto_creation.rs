@@ -53,7 +53,6 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     .await;
     assert_eq!(topics.partitions("orders"), 2);
     database.insert("payment", "1", 1).await;
-    // Wait until the event has arrived.
     Reader::new(&topics).read_count(1);
     assert_eq!(topics.partitions("payment"), 2);
 }
@@ -115,8 +114,8 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
         .wait_for_log(&["WARN", "lacks permission to create or bind exchange `orders`", fix])
         .await;
 
-    // The relay tries again only before the first message to an exchange, so `check` still finds
-    // the objects missing.
+    // Grant the permission. `check` must still find the objects missing, because the relay retries
+    // their creation only before the first message to an exchange.
     rabbit.allow_everything();
     let checked = check(&settings).await;
     for missing in

@@ -154,8 +154,8 @@ fn split_host_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// Splits `text` into keywords and values. In ADO.NET's syntax, semicolons separate them, and
-/// surrounding spaces are ignored.
+/// Parses the `keyword=value` entries of `text`. In ADO.NET's syntax, semicolons separate entries,
+/// and surrounding spaces are ignored.
 fn parse_entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     let mut entries = Vec::new();
     let mut rest = text;

@@ -1,7 +1,6 @@
 //! Tests the RabbitMQ state machine against models of the relay, the sink's driver and the broker.
 //!
-//! Each delivery must end with exactly one outcome, or with a reset. An outcome may be an
-//! acknowledgement only if the broker has stored the message.
+//! Each delivery must end with exactly one outcome, or with a reset.
 //!
 //! In a pipelined model, a key may have several messages in flight.
 
@@ -27,7 +26,8 @@ const PROBE_ACKNOWLEDGED: u8 = 0;
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// The relay adds a message with this message ID to its batch. Several deliveries can share an
-    /// ID.
+    /// ID. Message `n` goes to exchange `n % 2`. With pipelining, its lane is `n / 2`, so that each
+    /// lane uses both exchanges.
     Enqueue(u8),
     /// The relay hands its batch to the sink.
     Seal,
@@ -35,7 +35,6 @@ enum Step {
     TakeReports,
     /// The relay takes all its deliveries back.
     Withdraw,
-    /// An operator requests an immediate retry.
     RetryNow,
     /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed
     /// ones, modulo their count.
@@ -80,7 +79,6 @@ struct Published {
 struct Model {
     state: PublishState,
     is_pipelined: bool,
-    /// The lane of every delivery so far.
     lanes: BTreeMap<DeliveryId, Lane>,
     /// The delivery that each lane has published last, on either channel.
     last_published: BTreeMap<Lane, DeliveryId>,
@@ -136,7 +134,6 @@ impl Model {
         Self::new(is_pipelined)
     }
 
-    /// Applies each step, and then carries out the reports and actions that it causes.
     fn run(&mut self, steps: impl IntoIterator<Item = Step>) {
         for step in steps {
             if let Some(broker_step) = self.apply_relay_step(step)
@@ -169,15 +166,12 @@ impl Model {
             Step::Enqueue(message_number) => {
                 self.next_id += 1;
                 let id = DeliveryId(self.next_id);
-                // The messages are spread over two exchanges.
                 let exchange = (message_number % 2).to_string().into();
                 let envelope = Envelope {
                     exchange,
                     routing_key: "k".into(),
                     message_id: vec![message_number].into(),
                 };
-                // With pipelining, the numbers 0 and 1 share a lane, and so do 2 and 3. Each lane
-                // thus uses both exchanges.
                 let lane = if self.is_pipelined {
                     Lane(u64::from(message_number / 2))
                 } else {
@@ -350,7 +344,7 @@ impl Model {
     }
 }
 
-/// Generates a random step. The weights favor normal traffic over faults.
+/// The weights favor normal traffic over faults.
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         14 => (0..4_u8).prop_map(Step::Enqueue),
@@ -374,6 +368,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, rng_seed: RngSeed::Fixed(75), ..ProptestConfig::default() })]
 
+    // An outcome must be truthful: only a message that the broker has stored may be acknowledged.
     #[test]
     fn each_delivery_has_one_true_outcome_or_a_reset(
         steps in prop::collection::vec(step(), 0..120),
@@ -397,12 +392,13 @@ proptest! {
 fn a_probe_holds_back_only_its_own_lane() {
     let is_pipelined = true;
     let mut model = Model::new(is_pipelined);
-    // A confirm timeout makes both destinations unresponsive.
+    // Let a confirm time out on both exchanges, so that each must pass a probe.
     model.run([Step::Enqueue(0), Step::Enqueue(1), Step::Seal]);
     model.run([Step::Wait(CONFIRM_TIMEOUT.as_secs()), Step::Recover(true), Step::TakeReports]);
 
-    // The first message's probe succeeds, and the second message becomes a probe. Only the last
-    // message is in another lane.
+    // Of the next four messages, three are in lane 0, and the last is in lane 1. The first passes
+    // the probe of exchange 0. While the second probes exchange 1, the third must wait behind it,
+    // but the last is published.
     model.run([0, 1, 0, 2].map(Step::Enqueue));
     model.run([Step::Seal, Step::EndProbe(PROBE_ACKNOWLEDGED)]);
     let published_lanes =

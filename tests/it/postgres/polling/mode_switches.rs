@@ -29,7 +29,6 @@ const REJECT_ALL_RECORDS: [(&str, &str); 1] = [("message.timestamp.before.max.ms
 
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES";
 
-/// How the relay reads the outbox.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Wal,
@@ -154,9 +153,9 @@ async fn kills_during_switches_lose_and_reorder_nothing(server: Server) {
     let load = Workload::endless().start(&fixture.outbox.database).await;
     let mut reader = Reader::new(&fixture.outbox.topics);
     for turn in 0..small_unless_soak(12, 60) {
-        // Two runs in WAL mode alternate with two in polling mode. The former are killed in a
-        // random phase of the switch to a slot, and the latter in phase 0, which begins with the
-        // process.
+        // Two runs in WAL mode alternate with two in polling mode. A run in WAL mode is killed in a
+        // random one of the `SWITCH_PHASES`. A polling run creates no slot, so it only reaches
+        // phase 0.
         let (phase, settings) = match turn % 4 {
             0 | 1 => (rand::rng().random_range(0..SWITCH_PHASES.len()), &fixture.wal_settings),
             _ => (0, &fixture.outbox.settings),
@@ -271,8 +270,9 @@ async fn check_reports_a_slot_left_by_an_unfinished_switch(server: Server) {
     }
 }
 
-/// Simulates a relay that was killed right after it recreated its slot. The next relay must replace
-/// that slot, or neither polling nor the slot would deliver event 2.
+/// The test kills a switching relay, drops its slot, writes event 2 and creates a new slot. This
+/// simulates a relay that was killed right after it recreated its slot. The next relay must replace
+/// the new slot, or neither polling nor the slot would deliver event 2.
 async fn a_slot_recreated_during_a_switch_loses_no_row(server: Server) {
     let fixture = Fixture::new(server, "switchagain").await;
     let database = &fixture.outbox.database;

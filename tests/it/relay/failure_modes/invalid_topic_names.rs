@@ -1,6 +1,6 @@
 //! Tests that the relay reports an illegal Kafka topic name without sending its event, and never
 //! merges two aggregate types into one topic. The relays are configured to halt instead of parking.
-//! Each event has a number in its payload.
+//! The `pgoutbox parked` commands also list and skip halted events.
 //!
 //! A topic's name consists of a prefix that is unique to the test, and a *suffix*, which the route
 //! takes from the event.
@@ -210,7 +210,6 @@ impl Fixture {
         Self { settings, reader, topics, database }
     }
 
-    /// Runs `pgoutbox parked skip` for the events with these numbers.
     async fn skip(&self, numbers: std::ops::Range<u32>) {
         let ids = self.event_ids(numbers).await;
         skip_parked(&self.settings, &ids.iter().map(String::as_str).collect::<Vec<_>>());

@@ -1,7 +1,8 @@
 //! Tests a publication that is newer than the slot's position.
 //!
 //! PostgreSQL cannot decode the events that were written while the publication did not exist. The
-//! relay must halt without confirming them, until an operator chooses to backfill or to skip them.
+//! relay must halt without confirming them, until an operator runs one of two alternative fixes.
+//! The first backfills the events, and the second skips them.
 
 use serde_json::Value;
 
@@ -51,8 +52,8 @@ async fn the_relay_halts_and_confirms_nothing(server: Server) {
     assert!(Reader::new(&fixture.topics).read_to_end().is_empty());
 }
 
-/// The fix's first command replaces the slot, and backfills the rows that precede the new slot. The
-/// relay needs no restart.
+/// This fix replaces the slot, and backfills the rows that precede the new slot. The relay needs no
+/// restart.
 async fn the_first_fix_backfills_the_undecodable_events(server: Server) {
     let fixture = Fixture::with_event_before_publication(server).await;
     let mut relay = Relay::start(&fixture.settings);
@@ -69,7 +70,6 @@ async fn the_first_fix_backfills_the_undecodable_events(server: Server) {
     assert_eq!(reader.read_count(2)[0].header("id"), id.as_deref());
 }
 
-/// The fix's second command skips the events that were written before the publication existed.
 async fn the_second_fix_skips_the_undecodable_events(server: Server) {
     let fixture = Fixture::with_event_before_publication(server).await;
     let mut relay = Relay::start(&fixture.settings);
@@ -196,8 +196,7 @@ impl Fixture {
         Relay::init(&self.settings, &self.database.admin_url());
     }
 
-    /// Returns the two commands in the halted relay's fix. The first backfills the gap, and the
-    /// second skips it.
+    /// Returns the commands of the two fixes that the halted relay offers: backfill, or skip.
     async fn fix_commands(&self, relay: &Relay) -> [String; 2] {
         let status = relay.status().await.unwrap();
         code_spans(status["fix"].as_str().unwrap()).try_into().unwrap()

@@ -45,12 +45,12 @@ async fn check_verifies_a_queue_without_sending() {
     let output = passing_check(&outbox.settings.clone().with("routes.0.queue", "mail"));
     assert!(output.contains("standard queue"), "{output}");
 
-    // `fail` makes every call of an action, or every call for a queue, return this error code.
+    // `fail` takes the name of an API operation or a queue, and the error code to return.
     server.fail("GetQueueAttributes", "AccessDenied");
     let output = passing_check(&outbox.settings);
     assert!(output.contains("sqs:GetQueueAttributes"), "{output}");
 
-    // SQS can also deny access by calling the queue missing.
+    // SQS can also deny access by claiming that the queue is missing.
     server.fail("GetQueueAttributes", "QueueDoesNotExist");
     let output = passing_check(&outbox.settings);
     assert!(output.contains("sqs:GetQueueAttributes"), "{output}");
