@@ -42,12 +42,10 @@ impl Postgres {
             check_replication_login(self.settings.clone()).await?;
         }
 
-        // A session that reads the tables has no replication connection.
         let walsender = None;
         // A row that this session reads may already be parked, so the takeover compares each table
-        // with its parked events. `uncompared` has two results of that: `failures` lists the tables
-        // that could not be compared, and `kept_copies` has a filter for each table, which matches
-        // the rows whose events stay parked.
+        // with its parked events. `uncompared` carries both outcomes: `failures` for the tables
+        // that could not be compared, and `kept_copies` to recognize the parked rows of the others.
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
             self.take_over_state(context, &session, action, walsender).await?;
         if action == SessionAction::Poll {
@@ -93,14 +91,15 @@ impl Postgres {
     }
 }
 
-/// Returns two values:
+/// Chooses where the session's events sort among the parked ones.
 ///
-/// 1. The position from which the session numbers its events. Rows that are read from a table have
-///    no LSN, but parked events are ordered by position. The session therefore invents positions.
-///    They must sort after the events that are already parked and, in a backfill, before everything
-///    that the slot will stream afterwards, including the parked events that it streams again.
-/// 2. The LSN from which the slot will stream already parked events again. For
-///    `SessionAction::Poll`, no slot repeats anything, so this is the highest possible LSN.
+/// Parked events are ordered by position, but a row that is read from a table has no LSN. The
+/// session therefore invents positions, starting at the first returned value. They follow those of
+/// the events that were parked earlier. In a backfill, they also precede every event that the slot
+/// will stream, even one that is already parked.
+///
+/// The second value is the LSN from which the slot will stream parked events again. For
+/// `SessionAction::Poll`, no slot repeats anything, so it is the highest possible LSN.
 async fn start_positions(
     session: &SqlSession,
     owner: &StateOwner,
@@ -115,9 +114,8 @@ async fn start_positions(
         return Ok((start.into(), max_lsn));
     }
 
-    // In a backfill, `position` is where the slot resumes. The backfill's events all get the LSN
-    // one byte before it, and consecutive ordinals. If an earlier backfill has parked events at
-    // that LSN, `backfill_start` continues after their ordinals.
+    // In a backfill, `position` is where the slot resumes. `backfill_start` numbers the events at
+    // the LSN one byte before it, after any that an earlier backfill has parked there.
     let just_before_slot = Lsn::new(position.as_u64().saturating_sub(1));
     let last_parked = owner.holder.last_place(session, just_before_slot).await?;
     Ok((backfill_start(position, last_parked), position))

@@ -43,7 +43,7 @@ pub(super) struct TableMonitor {
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
     pub(super) columns: ColumnMonitor,
-    /// Determines the WAL budget.
+    /// The settings from which the WAL budget is computed. `None` until the stored state is read.
     pub(super) budget: Option<SlotBudget>,
     /// Combines the progress of the tables into that of the whole backfill.
     backfill_meter: BackfillMeter,
@@ -103,9 +103,8 @@ impl TableMonitor {
             let no_backfills = BTreeMap::new();
             self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
         }
-        // Without gaps, only a polling relay has rows to count. Even that count is skipped while
-        // `is_idle` holds: the last count was zero, and either it is still cached or nobody
-        // but the relay has committed anything since.
+        // Return early if there is nothing to count. Without gaps, only a polling relay has a
+        // backlog, and `is_idle` says whether that still counts as empty.
         if !may_have_gaps && (!is_polling || self.backlog_counter.is_idle(session, &stored).await?)
         {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
@@ -119,8 +118,6 @@ impl TableMonitor {
         {
             self.catalog = None;
         }
-        // The cached table descriptions are reused unless the set of tables or their definitions
-        // have changed.
         let (catalog, _) = match self.catalog.take() {
             Some((catalog, oids))
                 if oids == stored.table_oids() && !catalog.is_stale(session, source).await? =>

@@ -110,7 +110,7 @@ impl ForwardedRequest {
 /// The row, with the relay's epoch and the server's time at which it was read.
 #[derive(Debug)]
 pub(super) struct RequestReading {
-    /// The row's content, which a later compare-and-swap expects to find unchanged.
+    /// The row as it was read. A later compare-and-swap expects to find it unchanged.
     pub(super) version: ExtraRowSnapshot<ForwardedRequest>,
     pub(super) epoch: i64,
     pub(super) now: Timestamp,
@@ -131,7 +131,7 @@ enum RequestOutcome {
     RowTaken,
     /// The request was not accepted in time, and never runs.
     Withdrawn,
-    /// The active instance has stored `result` in this version of the row.
+    /// The active instance has stored `result`. `version` is the row as it was read then.
     Ran { result: Result<ParkedAnswer, Failure>, version: ExtraRowSnapshot<ForwardedRequest> },
 }
 
@@ -153,8 +153,8 @@ impl RequestForwarder {
         }
     }
 
-    /// Has the active instance run `request`, which arrived at `received_at`, and returns its
-    /// answer. If this is canceled, the row stays occupied until the request expires.
+    /// Passes `request`, which arrived at `received_at`, to the active instance, and returns the
+    /// answer. If this call is canceled, the row stays occupied until the request expires.
     ///
     /// # Errors
     ///
@@ -220,8 +220,9 @@ impl RequestForwarder {
         }
     }
 
-    /// Accepts the request in `reading` for the session of `holder`, has `relay` run it, and stores
-    /// the answer. Does nothing if the request was accepted, withdrawn or replaced meanwhile.
+    /// Accepts the request in `reading` for the session of `holder`, sends it to `relay`, and
+    /// stores the answer. Does nothing if the request was accepted, withdrawn or replaced
+    /// meanwhile.
     pub(super) async fn serve(
         &self,
         reading: RequestReading,

@@ -69,7 +69,7 @@ struct PageData {
     undelivered_events: u64,
     /// Whether more events than those may wait in the source, because the window has no room.
     window_at_limit: bool,
-    /// The number of dead events in the parking table.
+    /// The number of dead letters that are stored with the parked events.
     dead_events: u64,
     /// The WAL that the slot retains, and its limit, if one is known.
     room: Option<WalUsage>,
@@ -85,8 +85,9 @@ struct PageData {
     more_gaps: Option<String>,
     /// A sentence that counts the gaps that `attention` omits, if there are any.
     gaps_beyond_attention: Option<String>,
+    /// The obstacles, which the web UI calls causes.
     parked: Vec<ParkedCause>,
-    /// The number of causes that `parked` omits.
+    /// The number of obstacles that `parked` omits.
     more_parked: u64,
     /// The events that the journal has sampled since `?after=`.
     events: Vec<SampledEvent>,
@@ -229,12 +230,11 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         code: obstacle.code.clone(),
         catching_up: obstacle.catching_up,
     };
-    // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
     let shard = status.config.source.sharding().own_shard;
     let shard_count = shard.count;
     let is_monitor_failing = snapshot.monitor.lag.failure.is_some();
-    // Rates are computed from the difference to an earlier snapshot.
+    // Rates are computed against an earlier status snapshot, which `samples` keeps.
     let previous_snapshot = endpoint.samples.lock().previous.clone();
 
     PageData {
@@ -287,10 +287,9 @@ fn with_active_instance(own: &RelayStatus, active: Option<&ActiveStatus>) -> Rel
     relay
 }
 
-/// How many entries the field `gaps` has at most.
 const MAX_SUMMARIZED_GAPS: usize = 10;
 
-/// How many causes of parked events the web UI lists. Further ones are only counted.
+/// How many obstacles the web UI lists. Further ones are only counted.
 const MAX_LISTED_CAUSES: usize = 20;
 
 /// Adds the held and parked events to the `waiting` count in each row of the UI's traffic table,

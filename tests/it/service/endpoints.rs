@@ -1,6 +1,7 @@
 //! Tests the HTTP endpoints that pause sinks, resend events and list parked events.
 //!
-//! The relay prints orders, and parks invoices, which no route matches.
+//! Events of the aggregate type `order` are printed. Those of `invoice` match no route, and are
+//! parked.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -88,8 +89,8 @@ async fn a_resend_is_planned_started_and_canceled(server: Server) {
 }
 
 /// The standby stores the resend without notifying the active instances, so they must find it at
-/// their periodic check. The same check finds the resend if the instance that accepted the request
-/// stops being active while it counts the events.
+/// their periodic check. That check is also needed in a case that this test does not cause: an
+/// instance accepts a resend, and stops being active while it counts the events.
 async fn a_standby_starts_a_resend_on_every_shard(server: Server) {
     let (database, settings) = set_up_shards(server, 2).await;
     let mut shards = [Relay::start_shard(&settings, 0), Relay::start_shard(&settings, 1)];

@@ -52,8 +52,7 @@ pub struct Settings {
     pub streams_large_transactions: bool,
 }
 
-/// A table, whether it is renamed, whether it lacks a required column, and whether it lacks its
-/// grant.
+/// A table with its `is_renamed`, `lacks_column` and `lacks_grant`.
 type TableVariant = (TableId, bool, bool, bool);
 
 thread_local! {
@@ -98,8 +97,8 @@ impl Settings {
             let legacy = if self.omits_legacy { "" } else { "public.legacy, " };
             let mode = if self.polls { "table" } else { "wal" };
             let large = if self.streams_large_transactions { "stream" } else { "spill" };
-            // The sink's type is irrelevant, because the simulation replaces its client with a
-            // model of RabbitMQ.
+            // This is a Kafka sink named `rabbitmq`. Its type is irrelevant, because the simulation
+            // replaces its client with a model of RabbitMQ.
             let text = format!(
                 "source: {{postgres: {{url: unused, slot: simulation, mode: {mode}, large_transactions: {large}, tables: [public.{orders}, {legacy}'public.tenant_*']}}}}
 sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}

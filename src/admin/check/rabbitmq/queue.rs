@@ -83,11 +83,11 @@ const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
-/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream takes a message for
-/// a duplicate unless its sequence number is the highest so far. After a leader change, the broker
-/// resends unconfirmed messages with numbers from the wrong counter: that of the channel, which is
-/// higher because it also counts the messages to other queues. New messages use the stream's own
-/// counter again, so the stream discards them.
+/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream discards a message
+/// as a duplicate unless its sequence number is the highest so far. After a leader change, the
+/// broker resends unconfirmed messages with numbers from the channel's counter. That counter is
+/// higher than the stream's, because it also counts the messages to other queues. New messages use
+/// the stream's own counter again, so the stream discards them.
 const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
@@ -257,7 +257,6 @@ mod tests {
     #[test]
     fn a_plain_durable_queue_loses_nothing() {
         assert_eq!(classic_queue_risks(&json!({}), &json!({})), []);
-        // Older brokers write an empty map as an empty list.
         assert_eq!(
             classic_queue_risks(&json!([]), &json!([])),
             [],

@@ -53,7 +53,6 @@ const TIMEOUT_SHRINK_FACTOR: u64 = 8;
 /// A scan in progress over a table or one of its partitions.
 #[derive(Debug)]
 pub(super) struct DeletionScan {
-    /// Selects the expired rows.
     scan: BlockScan,
     /// The table's name, quoted for SQL.
     table: String,
@@ -96,7 +95,8 @@ pub(super) struct ExpiredRowCounts {
     pub(super) unaccounted: u64,
     /// The rows that have not been compared with the receipts.
     pub(super) uncompared: u64,
-    /// The processed rows that could not be compared, because an older transaction is open.
+    /// The processed rows that are uncompared because they were written after the oldest open
+    /// transaction began. The comparison covers only older rows, which all its queries see.
     pub(super) behind_transaction: u64,
     /// The rows whose deletion a constraint or a trigger has rejected.
     pub(super) rejected: u64,
@@ -133,8 +133,8 @@ enum SweepOutcome {
 }
 
 impl DeletionScan {
-    /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. `part`
-    /// is the condition that selects their rows from the whole table.
+    /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. The
+    /// statements name the whole table, so the condition `part` restricts them to those files.
     pub(super) fn new(
         table: &CleanedTable,
         readers: &[TableReader],
@@ -326,7 +326,6 @@ impl DeletionScan {
         Ok(((rows.len() as u64).saturating_sub(left), left))
     }
 
-    /// Counts the expired rows in the current range of blocks.
     async fn count_expired(&mut self, session: &SqlSession) -> Result<ExpiredRowCounts, Failure> {
         let kinds = [
             &self.is_deletable(),

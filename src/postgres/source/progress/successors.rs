@@ -1,9 +1,11 @@
 //! Delays the backfill of a *successor*, a new table that has taken the name of its *predecessor*.
 //!
-//! A backfill runs ahead of whatever the slot still has, and does not read the predecessor's rows,
-//! so it would overtake them. A backfill starts once its target is stored. The tracker therefore
-//! *withholds* the successor's target from the stored state until the stream is settled up to the
-//! successor's first row, or past the migration that replaced the table.
+//! The slot may still have undelivered rows of the predecessor. The successor's backfill would
+//! overtake them, because a backfill runs before the stream continues.
+//!
+//! A backfill starts once its target is stored. The tracker therefore *withholds* the successor's
+//! target until the stream is settled up to the successor's first row, or past the migration that
+//! replaced the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -26,7 +28,6 @@ pub(super) struct Successors {
 #[derive(Debug)]
 struct Successor {
     table: Arc<Table>,
-    /// The OID of the table that had this one's name before.
     predecessor: u32,
     /// Whether the predecessor is configured under its new name, and has a backfill of its own to
     /// run first.
@@ -66,8 +67,8 @@ impl Successors {
         settled: Lsn,
         wal_end: Lsn,
     ) {
-        // These successors need not wait, because the reader has stopped at a row that follows
-        // their replacement, and all earlier events are settled.
+        // If the reader has stopped at a successor's row and all earlier events are settled, the
+        // stream is past the migration. That successor and its predecessors need not wait.
         let reached = match report.held_relation {
             Some(relation) if report.last_event_end <= settled => self.lineage(relation),
             _ => BTreeSet::new(),
@@ -99,8 +100,8 @@ impl Successors {
         withheld.flat_map(|it| &it.table.member_oids).copied().collect()
     }
 
-    /// Returns the OIDs of the successor to which `relation` belongs, and of the tables that had
-    /// its name before. A row of that relation follows all their replacements.
+    /// Returns the OIDs of the successor to which `relation` belongs, and of the earlier successors
+    /// with its name. A row of `relation` follows all the migrations that gave them that name.
     fn lineage(&self, relation: u32) -> BTreeSet<u32> {
         let newest = self.tables.values().find(|it| it.table.member_oids.contains(&relation));
         // The limit ends the iteration even if the predecessors form a cycle.

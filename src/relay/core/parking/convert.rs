@@ -109,9 +109,9 @@ pub(super) fn to_parked_event(
     }
 }
 
-/// If the event is in doubt, records its current place as in doubt too. `parked skip` warns about
-/// the events in doubt, and looks them up by place. Polling and backfills give a row a new place
-/// whenever they read it again, so the command could otherwise miss it.
+/// Keeps an event marked as in doubt after its place has changed. Polling and backfills give a row
+/// a new place whenever they read it. `parked skip` looks up the events in doubt by place, so it
+/// could otherwise fail to warn about this one.
 pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.in_doubt.add_place_if_in_doubt(&held.event, &held.id, held.place);
@@ -175,7 +175,8 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
     StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
 }
 
-/// Returns the table-wide key of this event's table, or of its prefix if it is a logical message.
+/// Returns the table-wide key for this event. For a logical message, the message's prefix takes the
+/// place of the table.
 pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
     let shape = &event.event.shape;
     ordering_hash(&shape.schema, &shape.table, /* parts */ &[])
@@ -186,7 +187,6 @@ pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
     if event.has_unknown_key {
-        // This is the same hash as in `table_wide_key`.
         Some(ordering_hash(&shape.schema, &shape.table, &[]))
     } else {
         event.ordering_key
@@ -201,7 +201,8 @@ pub(super) fn failure_cause(cx: &Context<'_>, event: &RoutedEvent, failure: Fail
         failure,
         event_id: String::from_utf8_lossy(&event.id).into_owned(),
         since: cx.now.wall,
-        // The caller sets `age` if the event was attempted.
+        // The caller sets `age`, the time since the first failure, if the key needs its own
+        // backoff.
         age: None,
     }
 }

@@ -1,7 +1,8 @@
 //! Tests the slot monitor's report and metrics, with and without the `pg_monitor` role.
 //!
 //! In the report, `missing` lists what the monitor cannot see and why, and `holding` lists the
-//! transactions that keep the slot from advancing.
+//! transactions that keep the slot from advancing. A [`StalledSlot`] runs a relay that never reads
+//! its slot.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ on_postgres!(
 );
 on_each_postgres!(a_role_with_pg_monitor_sees_everything);
 
-/// Creates an outbox, and runs `init` for a relay named `orders` with these `monitor` settings.
 async fn set_up(
     server: Server,
     name_hint: &str,
@@ -89,7 +89,6 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
         let found = relay.metric(&format!("pgoutbox_{metric}"), &[labels]).await;
         assert_eq!(found, Some(expected), "{metric}{{{labels}}}");
     }
-    // Without `max_slot_wal_keep_size`, there is no forecast.
     let unlimited = relay.metric("pgoutbox_slot_seconds_to_exhaustion", &[]).await;
     assert_eq!(unlimited, None, "there is a forecast without a WAL limit");
 }

@@ -17,8 +17,8 @@ use crate::support::{Relay, Sql, wait_until};
 // - `skip_first_wait` and `skip_second_wait` omit the wait for open writers before or after the
 //   range is measured.
 // - `unbounded_backfill` reads beyond the end of the range.
-// - `discard_overlap` discards all that the slot streams from the backfilled period, even the
-//   events that the backfill did not send.
+// - `discard_overlap` discards every streamed event of the backfilled period, even if the backfill
+//   did not send it.
 scenarios!(
     a_writer_from_within_the_gap_is_awaited unless "skip_first_wait",
     a_writer_within_the_range_is_awaited unless "skip_second_wait",
@@ -259,9 +259,9 @@ async fn the_fix_names_a_backfill_condition_whose_column_is_missing(
         })
         .await;
     fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
-    // The new column is not the one that the condition meant, so the backfill stores an error about
-    // the missing column `done (the original)`. It fails until `former_columns` confirms the
-    // replacement.
+    // The new column is not the one that the condition meant, so the backfill fails until
+    // `former_columns` confirms the replacement. Its stored error says that the original column is
+    // missing.
     fixture.wait_for_stored_state("registry::text LIKE '%done (the original)%'").await;
 
     let table = serde_json::json!({"table": "public.outbox", "former_columns": {"done": "done"}});

@@ -4,9 +4,9 @@
 //! Before it polls, a relay *drains* its slot: it delivers the events that the slot still holds. A
 //! slot is *adopted* if it existed before `init`.
 //!
-//! `recover` requests a backfill. Its option `--from` selects the rows that a snapshot does not
-//! see, `--without` excludes one event, and `--skip` instead records all existing rows as processed
-//! and discards the slot's backlog.
+//! `recover` requests a backfill. `--from SNAPSHOT` selects the rows that this snapshot does not
+//! see, and `--without ID` excludes one event. `--skip` instead records all existing rows as
+//! processed, and discards the slot's backlog.
 
 use serde_json::json;
 
