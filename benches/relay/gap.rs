@@ -24,8 +24,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 
     let sql = bench.database.sql();
-    // The table has three times `bench.rows` rows: 2.9 times as many that are already processed,
-    // and 0.1 times as many in the gap.
+    // For example, if `bench.rows` is 1,000, the table has 2,900 processed rows and a gap of 100.
     let old_rows = bench.rows * 29 / 10;
     let gap_rows = bench.rows / 10;
     sql.run(&create_table_sql_with(NAME, SEQ_AND_XID_COLUMNS)).await;
@@ -106,7 +105,6 @@ async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: RowS
                 .await
                 .unwrap_or(0.0);
         }
-        // The wait continues for as long as the value in `Err` keeps changing.
         if delivered >= gap_rows as f64 { Ok(()) } else { Err(delivered) }
     })
     .await;

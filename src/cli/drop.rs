@@ -119,7 +119,6 @@ impl DropArgs {
                     let warning = "`--shard` has no effect: `drop` removes all shards of the group";
                     super::prompt::warn_and_count_down(warning, skip_countdown);
                 }
-                // A group is a Cassandra relay with all its shards.
                 let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
                 if !dry_run {
                     plan.apply().await?;

@@ -35,8 +35,8 @@
 //!   if a broker may have it without having acknowledged it. It is *halting* if it must stay in
 //!   memory and hold back the confirmed position, as under `refused: halt`.
 //! - An unsent event is *recalled* from its sink if its key or destination is blocked, and
-//!   *evicted* if its sink is unreachable or its circuit breaker is open. To *withdraw* events is
-//!   to make the sink's client give up those in flight.
+//!   *evicted* if its sink is unreachable or paused, or its circuit breaker is open. To *withdraw*
+//!   events is to make the sink's client give up those in flight.
 //! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
 //!   on without keeping the events, and sends a few as *lookahead probes* to find a destination
 //!   that works.
@@ -57,7 +57,7 @@
 //! | [`intake`] | Tracks the open transaction, and numbers and routes new events |
 //! | [`dispatch`] | Holds the events that are queued for a sink or in flight, which [`order`] keeps in order per lane |
 //! | [`parking`] | Keeps held and parked events in [`queues`], issues store jobs, and handles operator requests |
-//! | [`overlap`] | Tracks the keys whose backfilled events must be sent again, because an older event followed them in the stream |
+//! | [`overlap`] | Tracks the *repeated keys*, whose backfilled events must be sent again because an older event followed them in the stream |
 //! | [`lookahead`] | Reads past a full window during an outage |
 //! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL, and how many |
 //! | [`resend`] | Executes the resender's orders |
@@ -144,7 +144,6 @@ const REOPEN_GRACE: Duration = Duration::from_secs(5);
 pub struct Core<'a> {
     cx: Context<'a>,
     intake: Intake,
-    /// Manages the held and parked events.
     parker: Parker,
     /// What the source reported about itself with the last tick.
     health: Health,
@@ -175,6 +174,7 @@ impl<'a> Core<'a> {
         pipeline.dispatch.begin_session(&session_start.recoveries);
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
+        // The metrics now show that this instance is reading the source.
         pipeline.set_active(true);
 
         let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
@@ -313,9 +313,10 @@ impl<'a> Core<'a> {
     }
 
     /// Returns whether a confirmation waits only for its barrier, that is, for the write that
-    /// parked its events to be durable. The core learns of that from [`StoreAnswer::Durable`], or
-    /// when the stream passes the write's position, which an ended session sees only in an
-    /// [`Input::FinalBatch`].
+    /// parked its events to be durable.
+    ///
+    /// The wait ends with [`StoreAnswer::Durable`], or when the stream passes the write's position.
+    /// After the session has ended, the stream advances only through [`Input::FinalBatch`].
     pub fn awaits_barrier(&self) -> bool {
         self.cx.acks.awaits_barrier()
     }
@@ -434,11 +435,10 @@ impl<'a> Core<'a> {
             return true;
         }
 
-        // If a probe finds a working destination, the held events must be parked to make room for
-        // its events. A lookahead is therefore useful only if they can be parked, which
-        // `can_make_room` checks. It is unnecessary if the window is about to be freed anyway: by
-        // parking all events for the WAL budget (`fits_cap`), or by parking dead letters, which
-        // happens even during an outage.
+        // Start a lookahead only if the held events can be parked, because a probe that finds a
+        // working destination needs their room in the window. Do not start one if parking is about
+        // to free the window anyway. That happens when WAL pressure parks all events, or when
+        // there are dead letters, which are parked even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
         let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
@@ -507,7 +507,6 @@ impl<'a> Core<'a> {
             if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
 
         self.confirm(effects);
-        // Wake up when the next batch of events or of receipts is due, whichever is earlier.
         effects.wake_at = next_flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
 
         let end_of_drain = self.cx.shutdown.end(now, || self.is_drained());
@@ -556,7 +555,6 @@ impl<'a> Core<'a> {
     /// Returns the position up to which all events are settled.
     fn settled_position(&self) -> Position {
         if sabotage::active(Fault::ConfirmEarly) {
-            // This sabotage treats everything that was read as settled.
             self.cx.acks.received()
         } else {
             // This is the position that *may* be confirmed, once its receipts are stored.
@@ -572,8 +570,9 @@ impl<'a> Core<'a> {
         // fit. The conditions below still wait for the events that can be sent or parked.
         let is_stuck = has_pause && self.unsettled() > 0 && self.parker.is_window_full(&self.cx);
         let is_reading = self.intake.wants_changes(&self.cx) && !is_stuck;
-        // Wait until a paused sink's events are parked. One that is left in memory would make the
-        // next session repeat the later events of the other sinks.
+        // Wait until a paused sink's events are parked. An event that stayed in memory would hold
+        // back the confirmed position, so the next session would send the other sinks' later events
+        // again.
         let parks_paused_events = has_pause && self.parker.evicts_paused_events(&self.cx);
         let is_writing = if self.cx.shutdown.is_stopping() || parks_paused_events {
             self.parker.has_pending_writes(&self.cx)

@@ -79,8 +79,9 @@ pub struct Walk<'a> {
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
     /// The recent faults that can explain a late record.
     pub delays: Delays,
-    /// How many keys of each source get no more events. Keys are retired because a further event
-    /// would hide that a relay has wrongly sent an old event as a key's last record.
+    /// How many keys of each source get no more events. The walk retires keys so that their last
+    /// records stay last. Otherwise, a relay could wrongly end a key on an old event, and the key's
+    /// next event would hide that.
     pub retired_keys: usize,
     /// The active faults, each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,
@@ -129,8 +130,8 @@ impl<'a> Walk<'a> {
         let sink_kinds = if options.old_binary.is_some() { 2 } else { Broker::ALL.len() as u64 };
         let broker = |n: u64| Broker::ALL[(n % sink_kinds) as usize];
         let scenario = Scenario {
-            // The mode alternates with the sink. Adding the number of full cycles through the sinks
-            // gives each sink the other mode in the next cycle.
+            // Each sink gets both modes. With five sinks, for example, seeds 0 and 5 have the same
+            // first sink, but only seed 0 polls.
             polls: (seed % sink_kinds + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             // Every third seed turns merging off, unless the walk runs an earlier release, which
@@ -259,15 +260,13 @@ impl<'a> Walk<'a> {
             self.write_existing_rows(table)?;
         }
 
-        // `init --existing send` is used only if the action `init` is enabled.
         let is_init_enabled =
             self.options.enabled_actions.iter().any(|action| action.name == "init");
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
-        // If there is a table for scheduled events, this drops its copy of the outbox column
-        // `note`. Later actions change that column's type only in the outbox, so the two
-        // tables would no longer match.
+        // Drop a column from the schedule table, because later actions change its type only in the
+        // outbox.
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
@@ -293,7 +292,6 @@ impl<'a> Walk<'a> {
         // Commit a few events just before the action, so that events are in flight.
         self.write()?;
         if !(action.run)(self, index)? {
-            // The action was impossible.
             self.step -= 1;
             // Remove the step's heading, unless the action has logged something after it.
             if self.step_log.len() == log_len_with_heading {
@@ -317,7 +315,6 @@ impl<'a> Walk<'a> {
     /// Ends the faults that are due, restarts missing instances, and usually applies the fixes that
     /// the relays report.
     pub fn let_relays_work(&mut self) -> Result {
-        // Half of the time, the application commits a few more events.
         if self.rng.random() {
             self.write()?;
         }
@@ -338,7 +335,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Gives relays that can run a moment to start, so that the next fault hits them at work.
+    /// Waits briefly for the running relays to start streaming, so that the next fault hits them
+    /// while they work.
     fn await_streaming(&mut self) {
         let is_starting = |relay: &mut Relay| {
             relay

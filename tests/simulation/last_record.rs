@@ -23,8 +23,7 @@ impl World<'_> {
             return Ok(true);
         }
 
-        // These are the earlier messages of the same resend, destination and key. `resend_header`
-        // identifies the resend.
+        // `resend_header` identifies the resend.
         let earlier = || {
             self.messages.iter().filter(|other| {
                 other.resend_header == message.resend_header
@@ -59,13 +58,13 @@ impl World<'_> {
     /// idle.
     pub fn check_last_records(&mut self) -> Checked {
         // A key need not end on an event that was abandoned, or that its route discarded after a
-        // rejection. Nor need it end on an event whose row the application deleted
-        // unnoticed by the resend. That happens in two cases:
+        // rejection. The same holds if the application has deleted the event's row, and the resend
+        // cannot notice that the event is missing. That happens in two cases:
         //
         // - The row was already gone when the resend queried the rows of its key.
-        // - The key's rows span several of the resend's batches, and the row is in the middle of a
-        //   later batch. That batch does not know which destinations got the key's older events, so
-        //   it cannot tell that one of them needed the deleted row.
+        // - The row's batch continues a key from the previous batch, and the row is not that key's
+        //   last one in the batch. The batch does not know which destinations got the key's older
+        //   events, so it cannot tell which destination needed the deleted row.
         let is_required = |id: usize| {
             let is_deleted_in_later_batch = self.resend.deleted.contains(&id)
                 && self.resend.rows_of_continued_keys.contains(&id);

@@ -19,8 +19,8 @@ use crate::routing::Destination;
 use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
-/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that
-/// failed.
+/// Runs the checks. `probe` is the result of the sink's test start, which includes the size limit.
+/// It is `None` if that start failed.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     rabbitmq: &RabbitMqConfig,
@@ -39,7 +39,6 @@ pub(super) async fn check(
         return findings;
     };
 
-    // Check the destinations that the routes name literally, and the sampled ones.
     let literals = sink.config.targets(sink.index).filter_map(literal_destination);
     let destinations: BTreeSet<_> = literals
         .chain(sink.sampled_destinations.iter().filter_map(exchange_and_routing_key))
@@ -55,6 +54,7 @@ pub(super) async fn check(
     let mut topology = match Box::pin(read_topology).await {
         Ok(topology) => topology,
         Err(failure) => {
+            // `not_checked` appends the words "not checked".
             let what = "bindings and queues are";
             findings.push(Finding::not_checked(&sink.subject, what, &failure));
             return findings;

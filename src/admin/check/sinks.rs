@@ -97,7 +97,6 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     Ok(probes.into_iter().map(connection_finding).chain(findings).collect())
 }
 
-/// Selects the destinations of one sink from a list of `(sink index, destination)` pairs.
 fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<Destination> {
     let of_sink = all.iter().filter(|(index, _)| *index == sink_index);
     of_sink.map(|(_, destination)| destination.clone()).collect()

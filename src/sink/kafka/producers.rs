@@ -160,11 +160,12 @@ impl Producers {
         self.iter().find_map(|it| it.client().fatal_error())
     }
 
-    /// Runs the callbacks, reports the acknowledged events, and sends the events that were held
-    /// back for them. Returns the lane of each acknowledged event.
+    /// Runs the callbacks, and reports the acknowledged events. It then sends the held-back events
+    /// whose partitions are ready for another batch. Returns the lane of each acknowledged event.
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
-        // The delivery reports may suggest a shorter producer expiry than the brokers' settings do.
+        // Share the producer expiry with the rest of the sink. The offsets in the delivery reports
+        // may have shown it to be shorter than the brokers' settings say.
         self.synchronize_expiry(&self.shared);
         let acknowledged = self.deliveries.report(&self.shared);
         self.release_held();

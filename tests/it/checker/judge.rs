@@ -253,7 +253,6 @@ impl fmt::Display for Report {
             self.stale.len()
         )?;
 
-        // Show up to three examples of each kind of violation.
         let examples = |ids: &[Uuid]| ids.iter().take(3).map(Uuid::to_string).collect::<Vec<_>>();
         let unexpected = self.unexpected.iter().take(3).cloned().collect();
         let lists = [

@@ -40,9 +40,7 @@ use crate::sinks::{Conditions, SharedClient};
 const DRAIN_ROUND: [Action; 4] = [Action::Heal, Action::Run, Action::Wait(600_000), Action::Run];
 const MAX_DRAIN_ROUNDS: usize = 40;
 
-// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers, in
-// which case it does nothing. `alter` passes the table's definition and the statement's serial
-// number to a closure, and returns whether the table has changed.
+// These tell `Server::alter` whether a DDL statement needs an exclusive lock.
 const EXCLUSIVE_LOCK: bool = true;
 const NO_EXCLUSIVE_LOCK: bool = false;
 
@@ -119,8 +117,8 @@ pub struct Summary {
     pub trace: u64,
 }
 
-/// Runs a history and its drain. Returns the first violated check as an error, which includes a
-/// panic.
+/// Runs a history and its drain, and fails at the first violated check. A panic also counts as a
+/// violation.
 pub fn run(history: &[Action], prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
@@ -267,7 +265,6 @@ impl<'h> World<'h> {
             Action::CreateTenant => {
                 _ = server.alter(TableId::Tenant, NO_EXCLUSIVE_LOCK, |it, _| it.exists = true);
             }
-            // The model never renames `Legacy`.
             Action::Rename(TableId::Legacy) => {}
             Action::Rename(table) => {
                 _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.is_renamed = !it.is_renamed);
@@ -312,8 +309,8 @@ impl<'h> World<'h> {
                 // The promoted standby's slot can be ahead of its stored state, so the relay may
                 // think that another client moved the slot.
                 self.was_slot_disturbed = true;
-                // A pending switch to polling is no longer expected to stream up to a position of
-                // the old primary.
+                // If a switch to polling is pending, the relay need no longer stream up to
+                // `polls_from`, because that is a position of the old primary.
                 self.polls_from = Lsn::ZERO;
             }
             Action::Restore => {
@@ -418,8 +415,10 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Creates a new slot if the old one is lost, as after `recover`, or if the relay has switched
-    /// to polling. Polling itself is not modeled, so the relay switches back immediately.
+    /// Replaces a lost slot with a new one, as if an operator had run `pgoutbox recover`.
+    ///
+    /// It also creates a slot if the relay has switched to polling. Polling itself is not modeled,
+    /// so the relay switches back immediately.
     fn repair_slot(&mut self) {
         let mut state = self.stored_state();
         if self.server.slot_positions.is_empty() && state.checkpoint.source == Source::Slot {

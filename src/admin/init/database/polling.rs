@@ -137,7 +137,8 @@ impl Init<'_> {
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }
-        // This only words the report. PostgreSQL has no `CONCURRENTLY` for a partitioned table.
+        // The report omits `CONCURRENTLY` for a partitioned table, where PostgreSQL does not
+        // support it.
         let concurrently = if table.is_partitioned { "" } else { " CONCURRENTLY" };
         self.report(
             "created",

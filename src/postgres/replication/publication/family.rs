@@ -1,6 +1,7 @@
 //! Defines the rules by which a publication covers a table, as pure functions of catalog rows.
 //!
-//! In a publication of all tables, an entry excludes its table instead of listing it.
+//! A `FOR ALL TABLES` publication lists only the tables of its `EXCEPT` clause, so there a listed
+//! table is excluded.
 //!
 //! The rules also yield a table's *fingerprint*, which the relay stores in order to notice that the
 //! publication has changed. Its format must stay the same, or an upgrade would start a backfill of
@@ -148,8 +149,7 @@ impl Family {
     /// Whether the publication includes the table, directly or through an ancestor.
     pub(super) fn is_included(&self) -> bool {
         let is_listed = self.table_and_ancestors().any(FamilyMember::is_listed);
-        // In a publication of all tables, being listed means being excluded. A listed partition is
-        // still included if its ancestors are.
+        // A partition in the `EXCEPT` clause is still included if its ancestors are.
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
 

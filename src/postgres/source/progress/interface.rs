@@ -77,8 +77,10 @@ pub struct Effects {
     pub wake_at: Option<Instant>,
     /// The state was written, so more rows may count as processed.
     pub has_written_state: bool,
-    /// The last position to confirm before a clean stop. Zero means that there is none, because
-    /// the permit keeps the reader from reaching the WAL's end.
+    /// The last position to confirm, which is set once a clean stop is complete.
+    ///
+    /// A stop normally waits for the reader to reach the end of the WAL. If the permit prevents
+    /// that, the value is zero, and there is nothing to confirm.
     pub final_position: Option<Lsn>,
 }
 

@@ -17,7 +17,8 @@ use crate::primitives::unit::counted;
 pub struct ParkedStatus {
     /// The number of events in the table that are still to be sent.
     pub events: u64,
-    /// The number of dead events in the table, which count towards its limits too.
+    /// The number of [dead](crate::relay::parked::ParkedState::Dead) events in the table, which
+    /// count towards its limits too.
     pub settled: u64,
     /// The total size of the events that `events` and `settled` count.
     pub bytes: u64,
@@ -84,8 +85,8 @@ pub struct ObstacleStatus {
 }
 
 impl ParkedStatus {
-    /// Returns `self` if its counts for the table are meaningful. They are not before the limits
-    /// are known, or if the relay cannot park events.
+    /// Returns `self`, or `None` if its counts for the table mean nothing, because the limits are
+    /// not known yet or the relay cannot park events.
     pub fn table(&self) -> Option<&Self> {
         (self.max_events > 0).then_some(self)
     }
@@ -163,7 +164,6 @@ impl ObstacleStatus {
     pub fn describe_events(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, halts, .. } = self;
         let mut text = counted(*events, "event");
-        // The number of keys is left out if it equals the number of events.
         if keys < events {
             text.push_str(&format!(" with {}", counted(*keys, "key")));
         }

@@ -39,7 +39,6 @@ async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
 
     assert!(relay.terminate().await.success());
     let sent = reader.read_to_end();
-    // Six events were written, and one of them was rolled back.
     assert_eq!(sent.len(), 5, "an event is missing, or an extra one was sent");
     let texts: HashSet<_> = deduplicated_texts(sent).into_iter().map(str::to_owned).collect();
     assert_eq!(texts, [0, 1, 2, 11, 12].map(payload_of).into());
