@@ -72,7 +72,8 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-/// Runs the checks of the routes that need no connection. `shapes` describes the tables whose
+/// Warns of routes that may split an ordering key over several destinations or partitions, or whose
+/// CloudEvents `source` is invalid. This needs no connection. `shapes` describes the tables whose
 /// columns are known.
 pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     key_order::split_key_warnings(config, shapes)
@@ -99,7 +100,7 @@ async fn check_postgres(
             Box::pin(preflight(&shard, &settings, PreflightPurpose::Validate)).await?;
         let mut found =
             Box::pin(check_shard(&shard, &settings, &preflight, shard_session.as_ref())).await;
-        // Most findings are the same for all shards, so keep only the new ones.
+        // Most findings are the same for all shards.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);
         session = shard_session;
@@ -146,8 +147,7 @@ async fn check_shard(
                 findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await);
             }
             SourceMode::Table => {
-                // `Table` is the polling mode. If a trigger notifies the poller of inserts, check
-                // that its notifications arrive.
+                // If a trigger notifies the poller of inserts, check that its notifications arrive.
                 findings.extend(polling::check_wakeup_trigger(&context).await);
                 findings.extend(doctor::check_polling_mode(&context, pending_drain).await);
             }

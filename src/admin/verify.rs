@@ -18,7 +18,7 @@
 //! | `sinks` | Connects to the Kafka sinks |
 //! | `compared` | Holds the events of one pass, matches records to them, and gives each event a verdict |
 //! | `setup` | Recognizes the rows that a table had before the relay was set up |
-//! | `selection` | Decides whether `--topic` needs a table whose events wait for a missing column |
+//! | `selection` | Lets `--topic` leave out an unrelated table that is under a column hold |
 //! | `rows` | Reads the outbox rows, each with its status according to the stored state |
 //! | `partitions` | Gives each Kafka partition a *partition index* that is unique across topics and sinks, and tracks which of their records Kafka may have deleted |
 //! | `groups` | Numbers the *event groups*, which are the combinations of table and aggregate type |
@@ -255,8 +255,8 @@ impl Comparison<'_> {
 
         self.resolve_event_ids(on_progress).await?;
         let mut table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
-        // A suggested resend needs `--table` to avoid a table under a column hold, even if only one
-        // table was compared.
+        // A suggested resend must not select a table under a column hold. `finish` omits `--table`
+        // if the list has only one name, so those tables are listed too.
         table_names.extend(self.relay_state.held_table_names());
         self.report.finish(&self.groups, &table_names);
         self.add_notes();

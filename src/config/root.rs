@@ -88,9 +88,9 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
 
     match &mut config.source {
         SourceConfig::Postgres(source) => {
-            // `max_delay` limits the total time for which batching may delay an event, and the WAL
-            // reader's `batch_delay`, which is the setting `gather`, is part of that time. With
-            // `gather: auto`, the user has not chosen that delay, so it is reduced to fit.
+            // `batch_delay` is the WAL reader's pause, which the setting `gather` controls. It
+            // counts towards `max_delay`. With `gather: auto`, the user has not chosen the pause,
+            // so it is reduced to fit.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }

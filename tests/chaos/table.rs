@@ -80,7 +80,6 @@ impl Shape {
     /// also runs an earlier release of pgoutbox, so the shapes on which released versions lose
     /// events are avoided.
     pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
-        // A choice that is listed several times is that much more likely.
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
         // An earlier release does not get the last layout, which is inheritance.
         let layout_count: usize = if for_old_binary { 3 } else { 4 };
@@ -102,8 +101,9 @@ impl Shape {
             seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
             ids: if for_old_binary { IdKind::Uuid } else { ids },
-            // The relay sends an updated row with a NULL `xid` again, unless the time column is
-            // named `created_at`. A table with such rows therefore always uses that name.
+            // A table with NULLs in `xid` always uses `created_at`, the name by which the relay
+            // detects a creation time. Without that time, the relay cannot tell an updated old row
+            // from a new one, and sends it again.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
             layout: layouts[rng.random_range(0..layout_count)],

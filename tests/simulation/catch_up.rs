@@ -104,9 +104,9 @@ fn a_catch_up_shrinks_a_store_that_is_over_half_full() {
     replay(&[Setting::MediumStore], &actions);
 }
 
-/// Parks one event, and then commits a backlog that is many windows long. The deletion of the
-/// parked row will follow that backlog in the WAL, and the position can advance only once that
-/// deletion is known to be durable.
+/// Parks one event, and then commits a backlog that is many windows long. The removal of the
+/// parked row will follow that backlog in the WAL. The position can advance only once the removal
+/// is known to be durable: either the store reports that, or the stream passes it.
 fn one_parked_event_before_a_backlog() -> Vec<Action> {
     let mut actions = vec![Deny(EXCHANGE), Insert(0, EXCHANGE, Valid), Insert(0, 0, Valid)];
     actions.extend([Run, Wait(11_000), Run, Run]);
@@ -129,9 +129,9 @@ fn the_position_advances_through_a_backlog_behind_parked_events() {
 #[test]
 fn without_the_standby_the_position_waits_until_the_stream_has_passed_the_removal() {
     let mut actions = one_parked_event_before_a_backlog();
-    // Without the database's synchronous standby, the store cannot report the deletion as durable.
-    // The expectation must then fail with `Standstill`, which says that the confirmed position
-    // did not move although events were delivered.
+    // Without the database's synchronous standby, the store cannot report the removal as durable.
+    // The confirmed position therefore stands still during the whole backlog, so
+    // `ExpectSteadyCatchUp` must fail.
     actions.extend([LoseStandby, ExpectSteadyCatchUp]);
     let violation = world::run(&History { settings: Vec::new(), actions }).err().unwrap();
     assert_eq!(violation.check, Check::Standstill, "{violation}");

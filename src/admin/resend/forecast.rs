@@ -18,13 +18,12 @@ pub struct ResendForecast {
     pub redirect: Option<ResendRedirect>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// The sendable events that the relay may still omit, because their key has parked events. A
-    /// resend waits for a key that an outage has parked, but omits one that needs an operator, and
-    /// the stored error does not show which applies.
+    /// The sendable events that the relay may still omit. Their key has parked events, whose error
+    /// does not show whether they need an operator or only wait for an outage to end.
     pub uncertain: u64,
     /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,
-    /// The events that are omitted because their key has parked events.
+    /// The events that are omitted because their key has parked events that need an operator.
     pub parked: u64,
     /// The events that the routes drop, or give no destination.
     pub unrouted: u64,

@@ -21,7 +21,6 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::counted;
 
-/// The result of the query in [`count_rows`].
 #[derive(Deserialize)]
 struct CountedRows {
     rows: u64,
@@ -213,8 +212,8 @@ impl fmt::Display for UnprocessedRows {
 }
 
 /// Counts the rows that meet the SQL `condition`, up to `limit`. Fails after the timeout of
-/// `Limits::COUNT`, or if row-level security would hide rows. `require_names_sql` also makes it
-/// fail if a column in `condition` has lost its name since the table was described.
+/// `Limits::COUNT`, or if row-level security would hide rows. It also fails if a column in
+/// `condition` has been renamed or dropped since the table was described.
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,

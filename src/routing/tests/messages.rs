@@ -107,7 +107,7 @@ fn the_text_and_json_filters_choose_how_the_payload_is_embedded() {
 
 #[test]
 fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
-    // These routes would otherwise send the plain payload, a JSON template and a CloudEvent.
+    // A tombstone replaces each kind of value: the payload, a JSON template and a CloudEvent.
     for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED_CLOUDEVENTS] {
         let tombstone = format!("{route}, empty_payload: tombstone");
         for payload in [None, Some(""), Some(" \t\n ")] {
@@ -228,7 +228,6 @@ fn a_binary_cloudevent_has_its_attributes_in_headers() {
     let routed = routed_message(BINARY_CLOUDEVENTS, (JSONB, Some("{}")), (TEXT, Some("acme")));
     assert_eq!(as_utf8(routed.value.as_ref()), Some("{}"));
     assert_eq!(
-        // Skip the two default headers.
         headers(&routed)[2..],
         [
             ("content-type", Some("application/json")),

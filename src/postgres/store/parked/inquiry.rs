@@ -61,7 +61,7 @@ pub struct UndeliveredGroup {
     /// Whether a paused sink may be why the events wait. Either they were stored because of a
     /// pause, or they wait behind an earlier event, which may itself wait for a pause.
     pub may_be_paused: bool,
-    /// The events' columns, if they are parked as `missing_column`.
+    /// The events' columns, if they were parked under a column hold ([`MISSING_COLUMN_CODE`]).
     held_columns: Option<StoredColumns>,
 }
 
@@ -75,7 +75,7 @@ struct StoredColumns {
 }
 
 impl UndeliveredGroup {
-    /// Returns the events' shape under `source`, if they are parked as `missing_column` and their
+    /// Returns the events' shape under `source`, if they were parked under a column hold and their
     /// table is configured.
     pub fn held_shape(&self, source: &PostgresConfig, catalog: &Catalog) -> Option<Shape> {
         self.held_columns.as_ref()?.shape(source, catalog)

@@ -40,7 +40,6 @@ impl Parker {
                 cx.acks.confirmed(),
                 cx.now.instant,
             );
-            // The demand is needed only during an outage.
             let demand = pressure.has_outage().then(|| self.demand(cx, log));
             pressure.update(log, demand);
         } else {
@@ -61,8 +60,7 @@ impl Parker {
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
         let number = cx.acks.oldest_unsettled()?;
         let sinks = || cx.pipeline.dispatch.sinks();
-        // Look first among the events that are queued for a sink or in flight, and then among the
-        // held ones. `description.event` is the ID.
+        // `description.event` is the event's ID.
         let with_sink = sinks().find_map(|sink| {
             let description = sink.describe_unsettled_event(number)?;
             Some((sink, description.event, description.destination))
@@ -73,8 +71,8 @@ impl Parker {
             Some((sink, held.id.clone(), held.destination.clone()))
         })?;
 
-        // Estimate how long the destination has been unavailable, from the oldest failure group
-        // that waits for it because of that. If there is no such group yet, the time is zero.
+        // The destination's outage is taken to be as old as the oldest failure group that the
+        // outage has caused. If there is no such group yet, its age is zero.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
             let causes = self.queues.groups.failing_causes(sink.index);
             let outages = causes.filter(|cause| {

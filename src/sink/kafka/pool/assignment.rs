@@ -54,8 +54,9 @@ struct ConnectionLoad {
 }
 
 impl ConnectionLoad {
-    /// Estimates how many requests the events in flight need. A partition counts for at most one,
-    /// because its requests cannot be spread over more producers.
+    /// Estimates how many requests the events in flight need, from which `scaling` decides whether
+    /// to add producers. A partition counts for at most one request, because it can use only one
+    /// producer.
     fn needed_requests(&self, merged_request_bytes: Option<usize>) -> usize {
         match merged_request_bytes {
             Some(limit) => self.bytes_in_flight.div_ceil(limit).min(self.busy),

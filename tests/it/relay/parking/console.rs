@@ -51,6 +51,7 @@ async fn handle_incident(name_hint: &str, width_pixels: u32) {
     assert_fits_and_has_no_image(&mut browser).await;
 }
 
+/// Resends the events of one key.
 async fn replay_a_key(fixture: &mut Fixture, browser: &mut Browser) {
     fixture.write_events("order", "ord-17", 1..=1).await;
     fixture.assert_delivered("order", [1]);
