@@ -239,8 +239,7 @@ impl Table {
                 types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
                 types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
                 // Other types are compared as text. Their equality operator may be in an
-                // extension's schema, and the relay's `search_path` does not
-                // include that.
+                // extension's schema, and the relay's `search_path` does not include that.
                 _ => format!("concat({id})"),
             };
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
@@ -277,8 +276,8 @@ impl Table {
         )
     }
 
-    /// Like [`Self::select_fix`], but also lets `role` update the status column, if the table is
-    /// polled by one and the connected database role lacks the privileges to read it.
+    /// Like [`Self::select_fix`], for a relay that polls. If the fix grants `SELECT` on a table
+    /// that is polled by a status column, it also grants the right to update that column.
     pub fn polling_fix(&self, role: &str) -> String {
         let select_fix = self.select_fix(role);
         match self.polling_status_column() {

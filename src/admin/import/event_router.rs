@@ -11,8 +11,8 @@ const EVENT_ROUTER_CLASS: &str = "io.debezium.transforms.outbox.EventRouter";
 const MESSAGE_DECODER_CLASS: &str =
     "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
 
-/// The EventRouter option that names each role's column, followed by its name in older Debezium
-/// versions, if any.
+/// For each role, the EventRouter option that names its column. A second entry is the same option
+/// in older Debezium versions.
 const COLUMN_OPTIONS: [(Role, &[&str]); 4] = [
     (Role::Id, &["table.field.event.id"]),
     (Role::AggregateType, &["route.by.field"]),
@@ -39,7 +39,6 @@ pub(super) struct Placement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldTarget {
     Header,
-    /// The column becomes a field beside the payload, in an object that wraps both.
     Envelope,
     Partition,
 }

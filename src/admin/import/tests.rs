@@ -32,7 +32,6 @@ const NO_FILE: Option<&Path> = None;
 /// The same for `Config::parse`.
 const NO_CONFIG_FILE: Option<PathBuf> = None;
 
-/// The options of a small connector.
 const BASE_OPTIONS: [(&str, &str); 9] = [
     ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
     ("database.hostname", "db"),
@@ -70,7 +69,6 @@ fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in:\n{text}");
 }
 
-/// Imports `text`, which must fail, and returns the error message.
 fn import_error(text: &str) -> String {
     import_text(text, NO_FILE).unwrap_err().to_string()
 }
@@ -79,7 +77,6 @@ fn examples_folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
 }
 
-/// Imports the example file `name`, and returns the generated YAML.
 fn import_example(name: &str) -> String {
     let text = fs::read_to_string(examples_folder().join(name)).unwrap();
     import_text(&text, Some(Path::new(name))).unwrap().yaml
@@ -344,10 +341,11 @@ fn unlimited_retention_of_new_topics_is_imported() {
     assert_eq!(topics.config.get("retention.ms").unwrap(), "-1");
 }
 
+/// The mode may be written in lower or upper case.
 #[test]
 fn sslmode_allow_omits_the_root_certificate_in_either_case() {
     // With `allow`, the JDBC driver ignores the root certificate, whereas libpq would use it to
-    // verify the server. The mode may be written in lower or upper case.
+    // verify the server.
     for mode in ["allow", "ALLOW"] {
         let connector =
             connector_json(&[("database.sslmode", mode), ("database.sslrootcert", "/ca.pem")]);

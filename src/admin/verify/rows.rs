@@ -88,8 +88,9 @@ pub(super) struct ComparedRow {
     /// The row's creation time since the Unix epoch, if it has one.
     pub(super) created_micros: Option<i64>,
     pub(super) has_null_payload: bool,
-    /// Whether the row existed when the relay was set up: certainly, possibly or not. This can
-    /// explain why an event has neither a Kafka record nor a receipt.
+    /// Whether weaker signs than the snapshot behind `status`, such as the creation time, suggest
+    /// that the row predates the relay's setup. This can explain why an event has neither a Kafka
+    /// record nor a receipt. The module `setup` explains those signs.
     pub(super) evidence: Evidence,
 }
 
@@ -205,7 +206,6 @@ impl ComparedTable {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
-            // This expression yields each row's `evidence`.
             let before_setup_sql =
                 setup::before_setup_sql(session, view, &table, receipts.as_deref()).await?;
             let all_sources = receipts.as_deref().unwrap_or_default();
@@ -224,9 +224,8 @@ impl ComparedTable {
         Ok(tables)
     }
 
-    /// Builds the table's query from three SQL expressions for a row: whether it is an event of
-    /// this relay, its status, and whether it predates the relay's setup. The caller fills in
-    /// `receipt_sources`.
+    /// Builds the table's query. `status_sql` yields a row's `status`, and `before_setup_sql` its
+    /// `evidence`. The caller fills in `receipt_sources`.
     fn new(
         table: Arc<Table>,
         is_event_sql: &str,
@@ -347,7 +346,6 @@ impl ComparedTable {
                 .get(&(shape.schema.clone(), shape.table.clone(), id))
                 .copied()
         };
-        // `w` means waiting, and the only other value, `e`, means earlier than the relay.
         let status = match (parked_status, row.get(STATUS_INDEX)) {
             (Some(status), _) => status,
             (_, Some("w")) => RowStatus::Unprocessed,
@@ -405,8 +403,8 @@ async fn receipt_sources(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
-    // Receipts are stored under the slot's name without a shard's suffix, so a configuration
-    // without a slot has none.
+    // Receipts are stored under `set_name`, which is the slot's name without any shard suffix. A
+    // configuration without a slot therefore has none.
     let Some(relay_or_set_name) = &config.source.sharding.set_name else { return Ok(None) };
     // `None` checks the privileges of the SQL session's own database role.
     if !ReceiptAccess::read(session, None).await?.may_read() {

@@ -33,9 +33,9 @@ pub(super) struct RedirectArgs {
     #[arg(long, value_name = "EXCHANGE", help_heading = HEADING)]
     to_exchange: Option<String>,
     /// With --to-exchange: override each event's routing key
-    // Despite `requires`, this option is also accepted with the old name `--exchange`. The group
-    // `redirect` makes `--exchange` and `--to-exchange` mutually exclusive, and clap does not
-    // demand a required option that is excluded by one on the command line.
+    // Despite `requires`, this option also works with the old name `--exchange`. The group
+    // `redirect` makes that conflict with `--to-exchange`, and clap does not require an option
+    // that conflicts with a given one.
     #[arg(long, value_name = "KEY", requires = "to_exchange", help_heading = HEADING)]
     pub(super) routing_key: Option<String>,
     // The remaining options are the old names.

@@ -1,9 +1,8 @@
 //! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without
 //! any I/O.
 //!
-//! Each line has a label, a text and a [`Tone`].
-//! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
-//! errors and fixes that those entries state.
+//! [What needs attention](Attention) is printed near the top. Later lines do not repeat the errors
+//! and fixes that those entries state.
 //!
 //! The submodules build the lines about the instances, the parked events and the slot, and the
 //! short view for terminals. An empty label continues the line above.
@@ -59,7 +58,6 @@ pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
     lines
 }
 
-/// Blanks each label that repeats the label of the line above.
 fn blank_repeated_labels(lines: &mut [StatusLine]) {
     let mut previous_label = None;
     for line in lines {
@@ -160,7 +158,7 @@ fn section_label(section: Section) -> Option<&'static str> {
     }
 }
 
-/// Counts what belongs to `section`, but is not in the list of what needs attention.
+/// Returns the line that says how many entries of `section` were cut to keep the list short.
 fn omitted_line(status: &StatusSnapshot, section: Section) -> Option<StatusLine> {
     match section {
         Section::Problems | Section::Warnings => None,
@@ -321,7 +319,6 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
 /// Returns one line about the sink, and then one for each of its blocked destinations.
 fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
     let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
-    // `blocked` lists the destinations that accept no events, each with the reason.
     let (connection, tone) = match (connected, blocked.is_empty()) {
         // The broker of a paused sink is often down for maintenance, which is no cause for alarm.
         (true, _) if relay.is_paused(name) => ("paused, connected", Tone::Plain),
@@ -377,7 +374,6 @@ fn show_rate(per_second: f64) -> String {
     format!("{per_second:.digits$}/s")
 }
 
-/// Formats `value` with `show`, or returns `unknown` for `None`.
 fn show_or_unknown<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "unknown".to_owned(), show)
 }

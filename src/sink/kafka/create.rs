@@ -2,8 +2,8 @@
 //!
 //! With the setting `create_topics`, the sink sends `CreateTopics` requests. Its lookups then do
 //! not trigger the brokers' auto-creation, which would ignore the configured options. If another
-//! relay creates the topic first, that counts as a success. Without the setting, the sink relies on
-//! auto-creation, and triggers it with a lookup.
+//! relay creates the topic first, that counts as a success. Without the setting, the sink triggers
+//! auto-creation with a lookup through an admin client, because its producers never trigger it.
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -51,8 +51,7 @@ impl Shared {
 
 impl Admin {
     /// Triggers the brokers' auto-creation of a topic that they have reported as missing with
-    /// `code`, by looking it up again. Unlike the sink's producers, this client allows
-    /// auto-creation in its lookups.
+    /// `code`, by looking it up again.
     fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
         let code = match look_up_topic(self.client.inner(), topic) {
             // The topic stays pending until a lookup through the producer finds it too.

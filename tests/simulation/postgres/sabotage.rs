@@ -8,7 +8,7 @@
 //! | Violation | Meaning |
 //! |---|---|
 //! | `Published` | Stored progress is wrong: usually, an unsettled row counts as processed, but lacks a receipt |
-//! | `Deleted` | A failover has also exempted such a row from needing a receipt, so retention may delete it |
+//! | `Deleted` | An unsettled row counts as processed and needs no receipt, so retention may delete it |
 //! | `Delivery`, `Order`, `LastRecord` | A row is lost or overtaken, or its key ends on an old event |
 //! | `Receipt` | The audit reports a delivered row |
 //! | `Drain` | The relay does not finish its work after all faults have ended |
@@ -53,9 +53,9 @@ fn a_table_that_leaves_the_publication_is_pinned() {
     assert_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), WRITE_LEGACY]]);
 }
 
-/// The first row is deleted, so only the slot can deliver it, which happens after the newer row of
-/// the gap was backfilled. The sabotage does not repeat the backfill, so the key ends on the older
-/// row (rule 16).
+/// The first row is deleted, so only the slot can deliver it. By then, the backfill has sent the
+/// second row. The sabotage does not repeat the backfill, so the key ends on the first row
+/// (rule 16).
 #[test]
 fn a_streamed_row_from_before_a_gap_repeats_the_backfill() {
     assert_caught(
@@ -211,9 +211,9 @@ fn a_repeated_event_is_followed_by_the_rest_of_its_key() {
     assert_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[WRITE_ORDERS, Delete(1)]]);
 }
 
-/// A row with a NULL `xid` is judged by its `xmin`, so the rewrite makes it look unprocessed again.
-/// The sabotage backfills that row without the later, processed row of its key, so the key ends on
-/// the old event.
+/// A row with a NULL `xid` is judged by its `xmin`, so rewriting its table makes it look
+/// unprocessed again. The sabotage backfills that row without the later, processed row of its key,
+/// so the key ends on the old event.
 #[test]
 fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
     let processed = [Write(Orders, 0, WithoutXid), WRITE_ORDERS, Run, Wait(600_000), Run];
@@ -310,9 +310,9 @@ fn the_statistics_are_read_before_the_snapshot() {
     );
 }
 
-/// The relay stores its progress as a database snapshot, together with the time at which it last
-/// saw events. A newer snapshot can replace one that is not stored yet, and must then take over
-/// that time. The sabotage drops the time instead.
+/// The time stored with the progress must not precede the last event. A snapshot without new events
+/// therefore inherits the time of the unstored snapshot that it replaces. The sabotage drops that
+/// time.
 #[test]
 fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     let history =
@@ -320,8 +320,8 @@ fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     assert_caught(Fault::DropEventTime, Published, &[&history]);
 }
 
-/// The sabotage streams the row that the slot has under the table's old name, before the gap is
-/// backfilled.
+/// A table with a gap is renamed, while the slot has a newer row under the old name. The sabotage
+/// streams that row before the gap is backfilled.
 #[test]
 fn a_renamed_table_holds_its_backlog_behind_its_gap() {
     assert_caught(

@@ -49,13 +49,11 @@ impl Session<'_, '_> {
     /// Starts a wait, which ends immediately if its condition already holds.
     pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
         if let Awaited::Visibility { xids, .. } = &awaited {
-            // The model gives backfilled rows `FOREIGN_XID`, a transaction ID of another server, as
-            // after a restore. That transaction never becomes visible, so a real
-            // polling relay that waited for it would hang. In the simulation, the new session after
-            // the backfill would end the wait and hide that bug, so the wait itself counts as a
-            // violation.
+            // Waiting for `FOREIGN_XID`, which the model gives to backfilled rows, is a violation
+            // in itself. That transaction never becomes visible, so a real polling relay would
+            // hang. The simulation would hide that hang, because its backfill ends with a new
+            // session, which ends the wait.
             let is_endless = xids.contains(&FOREIGN_XID);
-            // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
         }
         self.continue_wait(PendingStep { awaited, deadline: self.world.now.instant + TIMEOUT })

@@ -65,7 +65,6 @@ pub struct Skip {
 /// attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct StoredRefusal {
-    /// The name of the failure's class.
     class: String,
     reason: String,
     code: Option<String>,
@@ -193,9 +192,8 @@ impl ParkedRecord {
             letter: letter.clone(),
         });
 
-        // If `letter` is set, the event is a dead letter that must still be sent to its dead-letter
-        // destination. When that is first recorded, the event gets this destination and
-        // loses its ordering key, so that the key's later events do not wait for it.
+        // When the event first becomes a pending dead letter, it gets the dead-letter destination
+        // and loses its ordering key, so that the key's later events do not wait for it.
         //
         // The dead letter is new if the record still has its key. For an event that never had a
         // key, it is new if `attempts` is 0, because that count restarts for a dead letter.
@@ -254,7 +252,8 @@ impl ParkedRecord {
         self.origin.clone().map(|(topic, partition, offset)| (topic, RowId { offset, partition }))
     }
 
-    /// Returns whether the event still awaits delivery, unlike a skipped event or a dead letter.
+    /// Returns whether the event still awaits delivery. A pending dead letter does, because it
+    /// keeps its state until it reaches its dead-letter destination.
     pub fn is_waiting(&self) -> bool {
         matches!(self.state, ParkedState::Parked | ParkedState::Halted)
     }

@@ -30,8 +30,8 @@ pub(super) struct ObservedColumn {
     pub(super) number: i16,
     /// Whether this is one of the schedule table's own columns, such as `deliver_at`.
     is_own: bool,
-    /// The constant default of the rows that are older than the column, as far as the catalog
-    /// still shows it.
+    /// The value that existing rows got when the column was added (`attmissingval`). A rewrite or a
+    /// restore erases that, so the current default is used instead, if it is a literal.
     pub(super) initial_default: Option<String>,
 }
 
@@ -40,7 +40,6 @@ impl Observation {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// Whether `column` was added after the table's creation.
     fn was_added(&self, column: &ObservedColumn) -> bool {
         let last_own = self.columns.iter().rfind(|it| it.is_own);
         last_own.is_some_and(|own| column.number > own.number)
@@ -68,15 +67,17 @@ impl Observation {
             let skipped: Vec<i16> =
                 old_numbers.iter().copied().filter(|it| previous_old < *it && *it < old).collect();
 
-            // A dump leaves no unused numbers, whereas `pg_upgrade` keeps all numbers as they were.
-            // So after a dump, only the `skipped` recorded columns can have had the numbers between
-            // two matched columns. If there are more numbers, a column was added in between since
-            // the record was made.
+            // A column with a recorded name is still new if it is out of order, or if it follows a
+            // new column. For example, if the record has `a, b` and the table has `a, x, b`, then
+            // `x` is new, and so is `b`. `skipped` has the recorded columns between two matches.
+            //
+            // Column numbers reveal such an `x` only after a dump, which leaves no number unused.
+            // `pg_upgrade` keeps all numbers, including those of dropped columns.
             let is_renumbered = previous_old != previous_new || old != column.number;
             let numbers_between = (previous_new + 1..column.number).len();
             let has_unexplained_gap = is_renumbered && numbers_between > skipped.len();
             if self.was_added(column) && (old <= previous_old || has_unexplained_gap) {
-                // This column was added after `recorded` was stored, and so were all later ones.
+                // This column only reuses a recorded name. It and all later columns are new.
                 break;
             }
 

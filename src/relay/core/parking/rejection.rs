@@ -158,8 +158,7 @@ impl Parker {
         if let Origin::Stored { retry } = unsettled.origin {
             return self.reject_stored(cx, retry, unsettled.place, state, cause, rejection);
         }
-        // Only live and held events remain, and both have a number. A `state` of `None` means that
-        // the policy discards the event.
+        // Only live and held events remain, and both have a number.
         let Some(number) = number else { return };
         let Some(state) = state else { return self.settle_source_event(cx, number) };
 
@@ -293,9 +292,9 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
-        // A schema's rejection is final only after a refresh that began after the relay read the
-        // event. The time of that read is not stored, so use a time that cannot be earlier:
-        // the later of the event's first failure and this session's start (`opened_at`).
+        // A schema's rejection is final only if the schemas were fetched after the relay read the
+        // event from its source. The time of that read is not stored, so use a time that cannot be
+        // earlier: the later of the event's first failure and this session's start (`opened_at`).
         let failed_at = earlier.and_then(|record| {
             cx.now.instant.checked_sub(convert::time_since(cx, record.first_failed_at))
         });
@@ -388,8 +387,8 @@ impl Parker {
         }
     }
 
-    /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait
-    /// behind it.
+    /// Keeps a rejected event in memory. Unless it is dead, later events of its `queue` wait behind
+    /// it.
     fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
         match event.state {
             ParkedState::Dead if self.has_store() => self.queues.hold_dead_letter(queue, event),
@@ -439,9 +438,9 @@ impl Parker {
     }
 }
 
-/// Returns the pending dead letter of an unroutable event, if a schema refresh may yet allow it to
-/// be sent. Without it, the event would be retried at its original destination, after the later
-/// events of its key.
+/// Decides whether a pending dead letter remains one after its routing has failed, and returns it
+/// if so. It does if a newer schema version may yet allow it to be sent. The event would otherwise
+/// be retried at its original destination, after the later events of its key.
 fn remaining_dead_letter(
     event: &Undeliverable,
     earlier: Option<&Refusal>,
@@ -467,7 +466,6 @@ fn record_receipt_if_dead(
     }
 }
 
-/// Counts a routing failure and returns it as a cause.
 fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
     let Undeliverable { id, reason, code: error_code, sink, destination, .. } = event;
     match sink {

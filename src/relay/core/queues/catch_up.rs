@@ -18,10 +18,10 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(3);
 /// retries a failed removal without telling the core, so silence is the only sign of that failure.
 const MAX_STORE_SILENCE: Duration = Duration::from_secs(10);
 
-/// How long the status shows a failed load. During an outage, a load is retried sooner than this,
-/// so a lasting failure stays visible. The backoff of a poison event is much longer. Without this
-/// limit, the status would blame the store for all that time, instead of saying how to fix the
-/// event.
+/// How long the status shows a failed load, unless a later load succeeds. The next load for a
+/// poison event follows only after a long backoff, during which the status should say how to fix
+/// the event, and not blame the store. In an outage, loads are retried sooner than this, so a
+/// lasting failure stays visible.
 const LOAD_FAILURE_LIFETIME: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Default)]
