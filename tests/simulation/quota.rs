@@ -29,7 +29,7 @@ use crate::source::Wal;
 use crate::store::MemoryStore;
 
 const KEYS: usize = 10_000;
-/// The number of destinations if they share their quota. Otherwise there is one.
+/// How many destinations share a quota of the whole sink. The other tests use one destination.
 const SHARING_DESTINATIONS: usize = 100;
 const BATCH_SIZE: usize = 10;
 const MAX_CALLS_IN_FLIGHT: usize = 32;
@@ -194,6 +194,7 @@ struct Response {
     outcomes: Vec<(DeliveryId, Outcome)>,
 }
 
+/// One event of a batch.
 #[derive(Debug)]
 struct Entry {
     delivery: DeliveryId,
@@ -217,6 +218,7 @@ impl Queue {
         due > 0
     }
 
+    /// Stores one batch, or throttles it, and schedules the response.
     fn call(&mut self, entries: &[Entry]) {
         let outcome = if let Some(quota) = self.quota
             && self.saved_calls == 0

@@ -25,8 +25,8 @@ const DEFAULT_BYTES: u64 = 1 << 30;
 const LIMIT_DIVISOR: u64 = 4;
 /// How often logical decoding writes a snapshot file on a busy server.
 const SNAPSHOT_FILE_INTERVAL: Duration = Duration::from_secs(15);
-/// Neon drops a slot that lags by too many snapshot files. The time in which that many are written
-/// is divided by this number, and the relay starts to park once an outage has lasted that long.
+/// Neon drops a slot that lags by too many snapshot files. The relay estimates how long an outage
+/// would take to cause that, and starts to park after that time divided by this number.
 ///
 /// The remaining time is a margin. A relay that starts during an outage waits twice: once before it
 /// opens the slot, and again before it parks. A restart also begins the wait again.
@@ -86,7 +86,7 @@ pub struct StallTimer {
 }
 
 impl StallTimer {
-    /// Records that the slot is at `confirmed`, and returns for how long it has been there.
+    /// Returns for how long the slot has been observed at `confirmed`.
     fn observe(&self, confirmed: Lsn) -> Duration {
         let mut first_seen = self.first_seen.lock();
         first_seen.take_if(|(position, _)| *position != confirmed);

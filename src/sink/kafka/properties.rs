@@ -66,7 +66,6 @@ pub(super) fn client(
         .set("socket.timeout.ms", socket_timeout.to_string())
         // Keep this short, because it delays the events after a broker has come back.
         .set("reconnect.backoff.max.ms", "2000")
-        // Do not send client telemetry to the brokers.
         .set("enable.metrics.push", "false")
         // If none of the known brokers is reachable, start over from the bootstrap servers.
         .set("metadata.recovery.strategy", "rebootstrap");
@@ -134,9 +133,9 @@ pub(super) fn producer(
         // longest time that does not overflow in librdkafka, and leave it to the relay to give up.
         .set("topic.metadata.propagation.max.ms", "2000000")
         .set("message.max.bytes", capped(max_message_bytes, MESSAGE_BYTES_CEILING))
-        // 0 disables the limit. None is needed, because the relay's window bounds the number of
-        // events. The client also still counts events whose delivery it has just reported, so it
-        // could refuse an event for which the window has room.
+        // 0 disables the limit, because the relay's window already bounds the number of events. A
+        // limit could even refuse an event for which the window has room, because the client
+        // briefly keeps counting the events that it has reported as delivered.
         .set("queue.buffering.max.messages", "0")
         .set("queue.buffering.max.kbytes", capped(queue_kib, max_int_property));
     producer

@@ -1,9 +1,9 @@
-//! Injects faults into two Cassandra relays under load, and compares the deliveries with the
-//! writer's own record. `CHAOS_SEED` selects the random seed.
+//! Kills and freezes two Cassandra relays under load, restarts their node, and compares the
+//! deliveries with the writer's own record. `CHAOS_SEED` selects the random seed.
 //!
 //! A row that is inserted within `READ_DELAY` of its offset's time must be delivered in order. Any
-//! other row is late, and must still be delivered if it is inserted before the last sweep of its
-//! offset's time. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
+//! other row is late, and must still be delivered if it is inserted before the last sweep passes
+//! its offset. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::support::{Keyspace, OutboxRow, PrivateCassandra, Relay, small_unless_
 const KEY_COUNT: u32 = 13;
 /// How far the relay's reads stay behind the current time.
 const READ_DELAY: Duration = Duration::from_secs(1);
-/// How long after the first read of a period its last sweep runs.
+/// How far the last sweep stays behind the reads.
 const LAST_SWEEP_DELAY: Duration = Duration::from_secs(8);
 /// The writer slows down after this many acknowledged rows, so that a slow machine does not get
 /// several times the work. In a soak run, it keeps its pace.
@@ -97,8 +97,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     let rounds = small_unless_soak(30, 50);
     for round in 0..rounds {
         let mut victim = wait_for_lease_holder(&mut relays).await;
-        // The schedule repeats every ten rounds. The position of each action within it is
-        // arbitrary.
+        // The position of each action within the ten rounds is arbitrary.
         match round % 10 {
             3 => {
                 // Freeze the holder until the other relay has taken over.
@@ -142,8 +141,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             .map(|(n, _)| n)
             .collect()
     };
-    // The last sweep of a row's period runs when the row is as old as both delays together. A later
-    // insert may be missed.
+    // The last sweep passes an offset once that is as old as both delays together. A later insert
+    // may be missed.
     let must_arrive = inserted_within(READ_DELAY + LAST_SWEEP_DELAY);
     let punctual = inserted_within(READ_DELAY);
     let mut missing = must_arrive.clone();

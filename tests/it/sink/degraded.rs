@@ -95,15 +95,14 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let end = outbox.database.wal_end().await;
     wait_until("the healthy events", async || (server.read(0).len() == 9).then_some(())).await;
 
-    // During the stop, the relay writes event 0 to `pgoutbox.parked`. A table lock delays that
-    // write until event 11 has been committed, so that a new event precedes the write in the
-    // WAL, as it would under load. The relay must still confirm the events 0 to 9, which end at
-    // `end`.
     let locker = outbox.database.connect().await;
     let sql = outbox.database.sql();
     // Event 10 commits after `end`, so its delivery shows that the relay has read the WAL that far.
     outbox.insert_many(10..11).await;
     wait_until("the next event", async || (server.read(0).len() == 10).then_some(())).await;
+
+    // The stop parks event 0. Under load, a new event would precede that write in the WAL. To
+    // imitate this, a table lock blocks the write until event 11 is committed.
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
     relay.signal("TERM");
     let blocked_write_query =
@@ -112,6 +111,7 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     outbox.insert_many(11..12).await;
     locker.run("COMMIT").await;
     assert!(relay.wait_exit().await.success());
+    // The relay must still have confirmed the events 0 to 9.
     let confirmed = outbox.database.confirmed().await;
     assert!(confirmed.is_some_and(|lsn| lsn >= end), "{}", relay.log());
 }
@@ -238,8 +238,9 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     outbox.insert_many(0..100).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Freeze the second broker, whose index is 1. Its events would fill the window of 200, so the
-    // relay must park them in order to reach the healthy event 1000.
+    // The frozen broker's events would fill the window of 200, so the relay must park them in order
+    // to reach the healthy event 1000.
+    // `signal` counts the brokers from 0, so this freezes the second.
     kafka.signal(1, "STOP");
     outbox.insert_many(100..1000).await;
     outbox.database.insert("healthy", "a", 1000).await;

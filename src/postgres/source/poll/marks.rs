@@ -106,10 +106,10 @@ impl MarkQueue {
         self.batches.iter().map(|batch| &batch.page)
     }
 
+    /// Lets the caller change the waiting batches. Each becomes due at once, because the change may
+    /// remove the cause of its failure.
     pub(super) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut RowsToMark> {
         self.batches.iter_mut().map(|batch| {
-            // The caller's change to the batch may remove the cause of a failure, so retry
-            // immediately.
             batch.next_attempt_at = Instant::now();
             &mut batch.page
         })
@@ -176,11 +176,9 @@ impl MarkQueue {
     /// Lets most waiting rows be marked out of order, by setting `is_superseded`.
     ///
     /// A restart redelivers any row that could not be marked, and that old event must not be the
-    /// last one that consumers see for its key. These rows therefore keep waiting:
-    ///
-    /// - the newest row of each key;
-    /// - the newest row of each key and destination, if an older row of that key waits for the same
-    ///   destination.
+    /// last one that consumers see for its key. The newest row of each key therefore keeps waiting.
+    /// The same applies within each destination: if a key's rows go to topics A, A and B, the
+    /// second row waits too, or A could end on the first.
     fn supersede_older_rows(&mut self) {
         let mut counts = HashMap::<_, usize>::new();
         let mut seen_keys = HashSet::new();
@@ -188,8 +186,7 @@ impl MarkQueue {
             *counts.entry((row.ordering_key, row.destination)).or_default() += 1;
         }
 
-        // Visit the newest rows first. Only the first visit of a key and destination finds its
-        // count.
+        // Visit the newest rows first. Each count is removed, so that only the newest row gets it.
         for row in self.batches.iter_mut().flat_map(|it| &mut it.page.rows).rev() {
             let count = counts.remove(&(row.ordering_key, row.destination));
             let is_newest_of_several = count.is_some_and(|count| count > 1);
@@ -289,7 +286,6 @@ impl MarkBatch {
         if let Some(pid) = locker
             && self.back_off()
         {
-            // `back_off` has scheduled the retry, and found that this is the one to log.
             let RowsToMark { table, rows, .. } = &self.page;
             warn!(table = %table.name, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
         }
@@ -348,8 +344,7 @@ impl RowsToMark {
             .await?;
         let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
 
-        // *Unsent* means here that the row's status column is still unset. A row without an ID
-        // cannot be looked up, so it is assumed to have been updated.
+        // A row without an ID cannot be looked up, so it is assumed to be updated and unmarked.
         let is_unsent =
             |row: &&SettledRow| row.id.as_deref().is_none_or(|id| unsent_ids.contains(id));
         Ok(missing_rows.into_iter().filter(is_unsent).filter_map(|row| row.ordering_key).collect())
@@ -375,8 +370,8 @@ impl RowsToMark {
         let name = table.name.sql();
         let identity = table.row_identity_sql();
         let identities = text_array(rows.iter().map(|row| &row.identity));
-        // A row that is not found matters only if it is identified by its version, because it may
-        // have been updated.
+        // The statement must find the `required` rows, or it marks none. Only rows that are
+        // identified by their version are required, because a missing one may have been updated.
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
 

@@ -82,9 +82,9 @@ impl Poller {
     /// Whether `table` must not be read yet, because the table that it has replaced comes first.
     pub(super) fn awaits_predecessor(&self, table: &Table) -> bool {
         let ledger = &self.feed.ledger;
-        // The events of two configured tables have different ordering keys, so it is not enough to
-        // dispatch them in order. The successor therefore waits until the stored state has released
-        // it too, which proves that the earlier events are settled.
+        // If both tables are configured, their events have different ordering keys, and could
+        // overtake each other. So check the state as last written too, which lists the predecessor
+        // until its events are settled.
         self.replaced.holds_back(table)
             || self.configured_predecessor(&ledger.state, table).is_some()
             || self.configured_predecessor(ledger.owner.state(), table).is_some()
@@ -100,9 +100,9 @@ impl Poller {
         (is_polling && is_configured).then_some(oid)
     }
 
-    /// Releases the successors of the configured tables that this session has polled. The rename of
-    /// a configured table starts a new session, so this session's rounds see every row that was
-    /// written under the former name.
+    /// Ends the wait of each successor whose configured predecessor this session has polled. The
+    /// rename of a configured table starts a new session, so this session's rounds see every row
+    /// that was written under the former name.
     fn release_successors_of_configured_tables(&mut self) {
         let ledger = &self.feed.ledger;
         let has_caught_up = |oid: u32| self.has_polled && ledger.was_read_to_end(oid);
@@ -118,9 +118,9 @@ impl Poller {
         }
     }
 
-    /// Releases the successors of the replaced tables that have no rows left to send. With polling
-    /// by status column, a row counts as unsent until it is marked. The ledger stores the
-    /// release only once the table's events are settled.
+    /// Ends the wait of each successor whose replaced table has no rows left to send. With polling
+    /// by status column, a row counts as unsent until it is marked. The ledger stores this
+    /// *release* only once the table's events are settled.
     pub(super) async fn release_successors(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.release_successors_of_configured_tables();
 
@@ -143,6 +143,7 @@ impl Poller {
                     continue;
                 }
                 info!(table = %table.name, "a replaced table has no rows left to read; polling its successor");
+                // Release the successor.
                 self.feed.ledger.record(move |state| state.supersede(oid));
                 self.must_refresh_catalog = true;
             }

@@ -104,10 +104,10 @@ impl State {
             Some(_) => BackfillObstacle::of_unreadable(table),
         };
         if let Some(obstacle) = obstacle {
-            // Holding stops the whole stream, so it needs the prospect of a backfill that preserves
-            // the order. The origin filter and the privileges are considered only once
-            // the publication covers the table.
+            // Hold the table only if a backfill that preserves the order can follow, because a
+            // hold stops the whole stream.
             let expects_backfill = match obstacle {
+                // The origin filter and the privileges count only once the table is covered.
                 BackfillObstacle::Unpublished => has_order_column,
                 // Do not hold the table for a privilege that nobody is expected to grant. The
                 // module `grant` decides that.
@@ -147,13 +147,13 @@ impl State {
             return TablePlan::Unconfigured;
         };
 
-        // A table's `fingerprint` summarizes how it is published, so a change normally means that
-        // the slot may have missed rows. However, when a new table takes over the name, the renamed
-        // one is usually removed from the publication after its last insert. That changes its
-        // fingerprint, but the slot has missed no row.
+        // A table's `fingerprint` summarizes how it is published, so a change means that the slot
+        // may have missed rows. The exception is a table whose name a new one has taken, because it
+        // usually leaves the publication after its last insert.
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
+        // A pin that records only the rename implies no gap.
         let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| !pin.is_rename_only);
         // The rows in the slot carry the former `name`, which the configuration may still list.
         let is_streamed = self.checkpoint.source == Source::Slot && is_listed(source, name);

@@ -1,5 +1,5 @@
-//! Finds the numbers of a row's columns. Streamed and parked rows have only names, as they were at
-//! the time.
+//! Finds the numbers of a row's columns. A streamed or parked row has only the names that its
+//! columns had when it was written.
 //!
 //! Recorded names identify most columns. Position identifies the others, because a row lists its
 //! columns in the order of their numbers. It omits only those that were already dropped, not yet
@@ -7,8 +7,8 @@
 
 use super::{ColumnHistory, CurrentColumns};
 
-/// The score of a name that its column is known to have had. It outweighs any number of unexplained
-/// omissions, which cost 1 each.
+/// What [`align`] awards for giving a name to a column that is known to have had it. This outweighs
+/// all penalties, which are 1 for each published column that the row would lack.
 const RECORDED_NAME_SCORE: i32 = 10_000;
 
 /// Returns the numbers that each of the row's columns can have. More than one means that the
@@ -18,8 +18,7 @@ pub(super) fn candidates(
     current: &CurrentColumns,
     row: &[&str],
 ) -> Vec<Vec<i16>> {
-    // A name's owners are the numbers of the columns that have had it. A column of the row is
-    // identified if its name has exactly one owner.
+    // A column of the row is identified if exactly one number has ever had its name.
     let owners_of = |name: &&str| {
         history.names.keys().copied().filter(|it| history.has_had_name(*it, name)).collect()
     };

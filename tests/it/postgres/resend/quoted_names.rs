@@ -9,7 +9,7 @@ use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, 
 on_postgres!(events_of_tables_with_quoted_names_are_resent);
 
 async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
-    let database = Database::create(server, /* name hint */ "a21r").await;
+    let database = Database::create(server, /* arbitrary name */ "a21r").await;
     let sql = database.sql();
     sql.run(
         r#"CREATE SCHEMA "Sales Ops"; CREATE SCHEMA billing; CREATE TYPE kind AS ENUM ('Customer Account');
@@ -22,7 +22,7 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     )
     .await;
 
-    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a21r");
+    let topics = Topics::new(&kafka_brokers(), /* arbitrary name */ "a21r");
     topics.create("all", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let columns = json!({"id": "Id", "aggregate_type": "aggregateType", "aggregate_id": "aggregateId",
                          "payload": "pay\"load"});

@@ -20,10 +20,10 @@ use crate::primitives::failure::Failure;
 const OPERATOR_INTERVENTION: &str = "57";
 
 impl Reader {
-    /// Handles an error in the stream. Some errors occur only with protocol 2, so an error under
-    /// that protocol schedules a fallback and never halts the relay. An `OPERATOR_INTERVENTION`
-    /// error is handled as under protocol 1. `Ok` means that the session continues after a
-    /// reconnect.
+    /// Handles an error in the stream. Under protocol 1, or after an `OPERATOR_INTERVENTION`, the
+    /// error ends the session. Any other error schedules a fallback and never halts the relay,
+    /// because some errors occur only with protocol 2. `Ok` means that the session continues after
+    /// a reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
             failure.error_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
@@ -78,10 +78,8 @@ impl Reader {
         self.server = server;
         self.stream = stream;
 
-        // As on the old connection, a read blocks for at most `TICK`. The reconnect also counts as
-        // a sign of life from the server: `feedback` restarts its timeout for a silent
-        // server, and `alive_at` is the latest time at which the slot was known to be ours.
         self.stream.set_read_timeout(TICK)?;
+        // The reconnect proves that the server is alive, and that the reader holds the slot.
         self.feedback.on_received(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());
         self.progress.on_reconnected(protocol);
@@ -92,6 +90,7 @@ impl Reader {
         // The slot was free for a moment, so wait until the guard has verified that no other client
         // used it.
         self.wait_for_permit(StreamState::admit_connection)?;
+        // Handle the messages that have already arrived.
         self.read_frames()
     }
 }
