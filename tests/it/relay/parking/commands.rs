@@ -41,7 +41,7 @@ async fn held_events_are_listed_and_delivered_by_retry(server: Server) {
     assert!(sent_among(1..=3) == [1, 2, 3] && sent_among(4..=5) == [4, 5], "{sent:?}");
     fixture.database.wait_parked([]).await;
     assert!(list_parked(&fixture.settings, &[]).is_empty());
-    assert_eq!(relay.pid(), relay_pid, "the relay was restarted");
+    assert!(relay.exit_status().is_none(), "the retry ended the relay");
 }
 
 async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Server) {
