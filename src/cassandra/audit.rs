@@ -2,8 +2,8 @@
 //! the configuration. The audit runs in the relay's background, for `pgoutbox audit`, and before
 //! retention deletes rows.
 //!
-//! The audit lists the table, and examines every bucket whose head is *misplaced*, that is, not
-//! where the layout puts it. The buckets that have unread rows are recorded in shard 0's state.
+//! The audit lists the table, and examines every bucket whose head is a stray row. The buckets that
+//! have unread rows are recorded in shard 0's state.
 //!
 //! [`rows`] finds the unread rows of one bucket. Its [`settle`] records that an operator has resent
 //! such rows or accepted their loss, so that later audits ignore them.
@@ -31,8 +31,8 @@ use crate::primitives::timestamp::Timestamp;
 
 const MIN_AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
-/// Within those limits, the wait after a background audit is this many times as long as the audit
-/// took.
+/// The wait after a background audit is its duration times this factor, clamped to the two
+/// intervals above.
 const INTERVAL_PER_AUDIT_TIME: u32 = 10;
 /// How often a background audit also lists old rows. That is expensive, because it reads across all
 /// tombstones.
@@ -72,7 +72,6 @@ pub async fn run_periodically(connected: &GroupConnection) -> Infallible {
     }
 
     loop {
-        // Tests can shorten the wait.
         sleep(interval.min(sabotage::max_wait())).await;
         let began = Instant::now();
         match run(connected, AuditMode::Background).await {
@@ -101,9 +100,8 @@ pub async fn run(
     let began = Timestamp::now();
 
     // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is
-    // when the last full listing began. `scope` describes the configured partition count,
-    // bucket names and topics. These decide which rows are misplaced, so a change requires a
-    // new full listing.
+    // when the last full listing began. The settings in `scope` decide which rows are stray, so a
+    // change requires a new full listing.
     let previous = connected.last_audit_result().await?;
     let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
     let mut updated = previous.clone().unwrap_or_default();
@@ -155,7 +153,7 @@ pub async fn run(
 }
 
 /// Counts the unread rows of buckets that retention is about to delete. It also stores the buckets
-/// that have some, because a later audit would miss those whose head is not misplaced.
+/// that have some, because a later audit would miss those whose head is not stray.
 pub async fn count_unread(
     connected: &GroupConnection,
     buckets: BTreeSet<StrayBucket>,
@@ -186,7 +184,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Lists the buckets that have a row after this offset, and examines each one whose head is
-    /// misplaced.
+    /// stray.
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
         let outbox = &self.connected.outbox;
         let is_background = self.mode == AuditMode::Background;
@@ -227,8 +225,7 @@ impl<'a> Audit<'a> {
     }
 }
 
-/// Returns whether the row `head` is misplaced: it belongs to a configured topic, but is not where
-/// the relay would look for it.
+/// Returns whether the row `head` is stray. Only the configured topics have stray rows.
 fn is_stray(config: &CassandraConfig, head: &BucketHead) -> bool {
     if !config.topics.contains(&head.topic) {
         return false;

@@ -125,7 +125,8 @@ pub enum WalBudget {
     /// Lag never causes events to be parked.
     #[default]
     Off,
-    /// The relay chooses the budget, within the limits on the size of the WAL.
+    /// The relay chooses a budget well below `max_slot_wal_keep_size` and the size of the WAL
+    /// volume.
     Auto,
     Bytes(u64),
 }
@@ -194,8 +195,8 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         routes: Arc::default(),
         trial: None,
         observed_slot: None,
-        // The configured names are kept, because each shard's slot and publication are derived from
-        // them.
+        // Keep the configured names here, because `for_shard` replaces `slot` and `publication`
+        // with the names that it derives from them.
         sharding: Sharding { set_name: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
             .require("url", "postgres://unset@unset/unset", Field::non_empty_text)
@@ -255,7 +256,6 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
     Ok(source.for_shard(source.sharding.own_shard))
 }
 
-/// Checks the requirements of polling mode: it needs `slot`, and cannot read logical messages.
 fn validate_polling_mode(
     fields: &Fields<'_>,
     slot: Option<&str>,

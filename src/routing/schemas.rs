@@ -1,4 +1,5 @@
-//! Holds a route's `json_schema` and `avro` settings, and encodes keys and values in Avro.
+//! Holds a route's `json_schema`, `schema` and `avro` settings, and encodes keys and values in
+//! Avro.
 //!
 //! A `Subjects` has the loaded versions of a schema, which may differ by topic. The *framing* says
 //! how a message carries the ID of its version: in a prefix of the encoded bytes, or in headers.
@@ -21,8 +22,9 @@ use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 pub(super) struct RouteSchemas {
     /// The versions of the JSON Schema that validates the payload.
     pub(super) json: Option<Arc<Subjects>>,
-    /// The subject of the setting `schema`, which only prepends a schema ID. It rejects a value
-    /// only because of an encryption rule in the registry.
+    /// The subject of the setting `schema`, which prepends a schema ID without validating the
+    /// value. The relay cannot encrypt, so it must still reject values if the subject has an
+    /// encryption rule.
     pub(super) prefix: Option<Arc<Subjects>>,
     pub(super) key: Option<AvroPartEncoder>,
     pub(super) value: Option<AvroPartEncoder>,
@@ -54,9 +56,8 @@ impl RouteSchemas {
             let config = route.avro(part)?.clone();
             let first_header = header_names.len().try_into().unwrap_or(u8::MAX);
             if config.framing == Framing::ApicurioHeaders {
-                // Apicurio Registry's framing has two headers: the schema ID and the encoding.
-                // Apicurio has global IDs and content IDs, and the first header is
-                // named after the `id_type` in use.
+                // This framing has two headers: the schema ID and the encoding. `id_type` decides
+                // the name of the first.
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }
 
@@ -96,9 +97,8 @@ impl AvroPartEncoder {
         let Some(bytes) = bytes.as_mut() else { return Ok(()) };
         let Some(subjects) = &self.config.subjects else { return Ok(()) };
 
-        // Try the topic's schema versions until one can encode the input. Depending on the framing,
-        // a version's ID is in its `prefix`, with which the output starts, or in its
-        // `headers`, which are the values of the framing's headers.
+        // Try the topic's schema versions until one can encode the input. The version's ID goes
+        // either into `prefix` or into `headers`.
         let selected = subjects.try_versions(topic_name(destination), |version| {
             // An error from this closure makes `try_versions` move on to the next version.
             let encoded = version.avro().map(|schema| {

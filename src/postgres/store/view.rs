@@ -77,9 +77,9 @@ impl RelayView {
     /// Call this only when taking the relay over. While that release is still running, its state
     /// looks just as it does after a crash.
     pub fn pin_after_unclean_legacy_stop(&mut self) {
-        // The earlier release stores an upper limit for the slot's position, and a recreated slot
-        // is recognized by being beyond the limit. `may_hide_recreated_slot` is true if the limit
-        // is too far ahead for this test to work, as it is after a crash.
+        // There is no current state if the earlier release ran last. That release stores an upper
+        // limit for the slot's position, and a slot beyond it counts as recreated. A crash leaves
+        // the limit too far ahead to reveal that.
         if self.stored.current_state().is_none() && self.stored.row.may_hide_recreated_slot() {
             self.state.pin_all(Repair::Backfill, "an earlier release did not stop cleanly");
         }

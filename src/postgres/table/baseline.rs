@@ -60,9 +60,9 @@ struct BaselineColumns {
 }
 
 impl Baseline {
-    /// Returns an SQL condition for the processed rows that have a NULL or foreign `xid`, but lie
-    /// outside the baseline that is stored in `progress`. If there are such rows, the baseline
-    /// must be measured again.
+    /// Returns an SQL condition for the rows that the baseline in `progress` should cover, but is
+    /// missing: processed rows with a NULL or foreign `xid`, outside its bounds. If there are any,
+    /// the baseline must be measured again.
     ///
     /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or
     /// order column.
@@ -93,9 +93,8 @@ impl Baseline {
         };
 
         let BaselineColumns { xid, order, created_at } = &columns;
-        // For each row with a NULL or foreign `xid`, the subquery returns its order value
-        // (`place`), its creation time, its `xid` (`writer`) and whether it is processed
-        // (`is_published`). `OFFSET 0` keeps the planner from inlining the subquery.
+        // In this query, "published" means processed. `place` is a row's order value, and `writer`
+        // is its `xid`. `OFFSET 0` keeps the planner from inlining the subquery.
         let sql = format!(
             "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
                     min(place) FILTER (WHERE NOT is_published) AS first_unpublished,

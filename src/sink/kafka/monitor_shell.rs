@@ -51,7 +51,6 @@ pub(super) struct MonitorShell {
     monitor: TopicMonitor,
     /// The topics that are not retired, by their index in the sink's topic table.
     active_topics: BTreeMap<u32, Arc<Topic>>,
-    /// When to search for due lookups next.
     next_scan: Instant,
     next_retirement_check: Instant,
     /// When the progress of the partitions was last sampled.
@@ -136,8 +135,8 @@ impl MonitorShell {
     /// progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
-        // After a withdrawal, accept events again once there are new producers and a broker has
-        // answered.
+        // When the relay withdraws its events, the sink stops accepting any and replaces its
+        // producers. Check whether it can accept them again.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -265,7 +264,6 @@ impl MonitorShell {
             } else if state.tracker.gate == Gate::Open && !state.has_problem(now) {
                 refreshes.push((state.tracker.last_lookup(), Arc::clone(topic)));
             } else {
-                // The topic is not open, or has a problem.
                 due.push(Arc::clone(topic));
             }
         }
@@ -463,10 +461,9 @@ impl MonitorShell {
         let topics = self.shared.topics();
         let Some(topic) = topics.by_index(topic_index) else { return };
         self.shared.mailbox.put_all_numbered(announcements, |number| {
-            // `number` is the sequence number of the last of these reports. The sink assigns the
-            // topic's events to partitions only once the relay has read that far. An
-            // existing number is kept, because it means that the same partition count was announced
-            // before.
+            // The sink assigns the topic's events to partitions only once the relay has read up to
+            // `number`, the last of these reports. Only the first announcement of a partition count
+            // matters, so an existing number is kept. A new count within a session clears it.
             topic.lock().announcement_number.get_or_insert(number);
         });
     }

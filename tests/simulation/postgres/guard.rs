@@ -237,8 +237,8 @@ impl Guard {
                     state.checkpoint.position,
                 ));
 
-                // Commit the new state. The tracker needs the transaction's ID, so as not to
-                // mistake it for a writer of outbox rows.
+                // Remember the transaction that commits the state, so that the tracker does not
+                // mistake it for an application's write.
                 let xid = world.server.execute(Change::State(state.clone(), self.fence.epoch));
                 self.own_transactions.remember(xid);
                 Response::Written { state, own_transactions: self.own_transactions.clone() }

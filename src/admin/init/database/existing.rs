@@ -55,7 +55,7 @@ impl ExistingRows {
             tables: catalog
                 .tables
                 .into_values()
-                // A table with a condition and no backfill gets `cutoff` as its progress. The
+                // Any condition makes `add_to_state` use `cutoff` as the table's progress. The
                 // default `cutoff` covers no rows, so none is skipped.
                 .map(|table| (table, Some("true".to_owned())))
                 .collect(),
@@ -178,8 +178,8 @@ impl Init<'_> {
         existing.should_backfill = if existing.has_rows {
             self.choose_backfill(&row_counts, backfill)?
         } else {
-            // Without rows, only the operator's own `--existing send` requests a backfill, and an
-            // override in `backfill` does not.
+            // Empty tables get a backfill only if the operator has passed `--existing send`.
+            // `backfill` is ignored, because `init` may have chosen that value itself.
             self.options.backfill == Some(true)
         };
         for (table, rows) in &row_counts {
@@ -197,7 +197,6 @@ impl Init<'_> {
         let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
         if !existing.should_backfill && !had_open_transactions {
             for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
-                // The last argument is the server's next transaction ID.
                 let baseline =
                     Baseline::measure(session, table, cutoff, cutoff.snapshot.xmax).await?;
                 if let Some(baseline) = baseline {
@@ -208,9 +207,8 @@ impl Init<'_> {
         Ok(existing)
     }
 
-    /// Whether the status column alone decides which rows of a polled table are sent, so that no
-    /// unmarked row is skipped. Only explicit options exclude rows. This warns if those options
-    /// cannot take effect.
+    /// Whether a polled table sends all its unmarked rows. It does unless `--existing skip` or
+    /// `--existing-where` excludes some. This warns if such an option cannot take effect.
     fn defers_to_status_column(
         &mut self,
         table: &Table,
@@ -298,8 +296,8 @@ impl Init<'_> {
         Ok(should_backfill)
     }
 
-    /// Reports the rows that the stored choice skips. A relay that starts at a new slot also skips
-    /// those that were committed while the slot was created.
+    /// Reports the rows that `existing` skips. A relay that starts at a new slot also skips those
+    /// that were committed while the slot was created.
     pub(super) async fn report_skipped(
         &mut self,
         existing: &ExistingRows,
@@ -321,7 +319,7 @@ impl Init<'_> {
             };
 
         let mut rows = Vec::new();
-        // The notice also says whether the relay will set a status column in the skipped rows.
+        // The notice also says whether the relay will mark the skipped rows.
         let mut will_mark_rows = source.mode == SourceMode::Wal
             && source.table_configs().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {

@@ -41,8 +41,8 @@ pub(super) struct SortedRows<'a> {
     pub(super) identity: Option<String>,
     /// An additional value that is evaluated once per page and returned with it, or `NULL`.
     pub(super) extra: String,
-    /// A transaction ID that is older than the commits of all these rows, so that a migration from
-    /// before it cannot have dropped their values; see [`PageQuery::caught_up_xid`].
+    /// Lets a read ignore older migrations when it checks for dropped values; see
+    /// [`PageQuery::caught_up_xid`].
     pub(super) caught_up_xid: u64,
 }
 
@@ -131,8 +131,6 @@ impl SortedRows<'_> {
             *locations = self.locate(after).await?;
         }
 
-        // Look at the next rows of the list, whose `locators` are their locations. `is_last` says
-        // that the query has no rows after them.
         let listed = locations.rows.next_page(self.limits.rows);
         let last_key = listed.keys.last().copied();
         let tids: Vec<_> = listed
@@ -154,9 +152,9 @@ impl SortedRows<'_> {
         if !has_keys(&page, &listed.keys) {
             let have_most_moved = page.selected_count <= tids.len() / 2;
             let (scanned, continue_after) = self.page_by_scan(after).await?;
-            // Discard the list if most of its locations are outdated. Also discard it if the scan
-            // misses a listed row too: an update may have given that row a later key,
-            // which the list lacks, so reading by the list would skip the row.
+            // Discard the list if most of its locations are outdated, or if even the scan disagrees
+            // with it. An update may then have given a row a later key, which the list lacks, so
+            // reading by the list would skip the row.
             if have_most_moved || !has_keys(&scanned, &listed.keys) {
                 *locations = RowLocations::default();
             }

@@ -3,7 +3,7 @@
 //! The [queues](crate::relay::core::queues) choose which keys to retry, and this module routes and
 //! sends their events. A key's stored events go first, one page at a time. Its held events follow
 //! once the stored ones are delivered and removed. Every event of a retry is reported back to the
-//! queues as settled, rejected or recalled.
+//! queues as settled, rejected or recalled. An event that is never sent counts as recalled.
 //!
 //! The routes may have changed since an event failed, so it may now be dropped, or belong to
 //! another sink's queue.
@@ -107,10 +107,9 @@ impl Parker {
                         Unsettled::new(event, place, origin, reservation).with_refusal(rejection);
                     let queue = event.queue();
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
-                        // `group_of` is `Some` if the event's key has been blocked again, and the
-                        // event is then held. Otherwise it is sent, even to
-                        // a failing destination, because retries are how the relay learns of a
-                        // recovery.
+                        // The event is held if its key has been blocked again. Otherwise it is
+                        // sent, even to a failing destination, because retries are how the relay
+                        // learns of a recovery.
                         return self.hold_or_send(cx, event, self.queues.group_of(queue));
                     };
                     // An event in another queue must go first. This one has not failed itself, so
@@ -170,8 +169,7 @@ impl Parker {
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
                 Routed::Deliver(event) => {
-                    // Events from the store take none of the window's bytes, so their reservation
-                    // is empty.
+                    // Events from the store take none of the window's bytes.
                     let event = Unsettled::new(event, place, origin, WindowReservation::default());
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
                         return cx.send(event.with_refusal(rejection));

@@ -165,9 +165,8 @@ async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
 /// Retention keeps a row that a second relay has not processed. Removing the table from that
 /// relay's configuration is not enough to release the row; that takes `init --prune`.
 async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) -> ScenarioResult {
-    // `second_relay_settings` copies the fixture's current settings, with another slot and
-    // publication. This copy lists only `outbox`, whereas the second relay is first initialized
-    // with the pattern.
+    // The second relay starts with the pattern. Save its settings without the pattern first, to
+    // remove `outbox_2` from its configuration later.
     let second_without_pattern = fixture.second_relay_settings();
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     let (succeeded, _) = fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
@@ -190,7 +189,6 @@ async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) 
 /// `published_to`, must still advance.
 async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
-    // These settings use the slot and the publication `second`.
     let second = fixture.second_relay_settings();
     fixture.admin_command(&["init"]);
     let (succeeded, _) = fixture.try_admin_command(&second, &["init"]);
@@ -227,7 +225,8 @@ async fn run_with_init_sends_an_added_table_from_its_first_row(
 
 /// Event 1 goes to an unlogged partition, so it never reaches the slot.
 async fn an_unlogged_partition_is_a_gap(fixture: Fixture) -> ScenarioResult {
-    // The published table first becomes a partition, so `init` must publish its new parent.
+    // Turn the fixture's published table into a partition of a new `outbox`, which `init` then
+    // publishes.
     fixture.run_sql(
         "ALTER PUBLICATION $name SET (publish_via_partition_root = true); ALTER TABLE outbox RENAME TO old;
          CREATE TABLE outbox (LIKE old INCLUDING DEFAULTS) PARTITION BY LIST (seq); ALTER TABLE outbox ATTACH PARTITION old DEFAULT",

@@ -1,5 +1,4 @@
-//! Builds a resend's next batch of keys from the *listing*: the IDs of their rows, as one query has
-//! returned them.
+//! Builds a resend's next batch of keys from the listed IDs of their rows.
 
 use std::collections::HashSet;
 
@@ -46,15 +45,16 @@ impl KeyBatch {
                 is_selection_only: range.job().only,
             };
 
-            // A key with parked events is left out, so that the resend does not overtake them. The
-            // exception is a key that may be *rewound*: a destination has already
-            // received its old events again, so the newer ones must follow.
+            // A key with parked events is left out, so that the resend does not overtake them. But
+            // if a destination may already have received the key's old events again, the newer ones
+            // must follow.
             let may_be_rewound = range.has_begun(number) || repairs_table;
             let is_left_out =
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
             if let Some(ordering_key) = key.ordering_key {
                 batch.numbers_by_ordering_key.insert(ordering_key, number);
-                // This replay will repeat no live events, so its key need not be watched.
+                // A key need not be watched if it is left out, or if `--only` limits the job to the
+                // selected events. Neither repeats live events.
                 if is_left_out || scope.is_selection_only {
                     batch.keys_to_unwatch.push(ordering_key);
                 }
@@ -82,10 +82,10 @@ impl KeyBatch {
 
 /// Returns how many rows to use of a listing that was cut off after `last`.
 ///
-/// The last key may have rows beyond the listing, so it is left entirely to the next batch. If it
-/// is the only key, this batch must start it, and the next batch finishes it. A batch finds only
-/// keys that have rows after the cursor, so the rows at the last place are kept back for the next
-/// one. If all rows share one place, that would leave nothing to send, so all are used.
+/// The last key may have rows beyond the listing, so it is left to the next batch. If it is the
+/// only key, this batch starts it, but keeps back the rows at the last place. Without a row after
+/// the cursor, the next batch would not find the key to finish it. If all rows share one place, all
+/// are used, or nothing would be sent.
 fn usable_row_count(rows: &[ResendRow], last: &ResendRow) -> usize {
     let before_last_key = rows.partition_point(|row| row.key < last.key);
     if before_last_key > 0 {
