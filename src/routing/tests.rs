@@ -550,7 +550,6 @@ fn an_invalid_template_is_reported_with_its_line_and_column() {
     }
 }
 
-/// Returns a shape of `public.outbox` with text columns of these names.
 fn shape_of_text_columns(names: &[&str]) -> Arc<Shape> {
     shape(&names.iter().map(|name| (*name, TEXT)).collect::<Vec<_>>())
 }

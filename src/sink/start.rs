@@ -17,8 +17,9 @@ const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
-    /// This is a test start. It fails unless the broker is reachable. If it fails because of one
-    /// destination, a `Report::Blocked` in the mailbox names that destination.
+    /// This is a test start, which some sinks call a dry run. It fails unless the broker is
+    /// reachable. If it fails because of one destination, a `Report::Blocked` in the mailbox names
+    /// that destination.
     Probe,
     /// The sink will deliver events.
     Deliver(BrokerWait),
@@ -134,8 +135,8 @@ pub struct SinkProbe {
     pub outcome: Result<FixedDestinations, Failure>,
 }
 
-/// The result of a successful test start. It lists the sink's *fixed* destinations, whose names
-/// have no template placeholder and so are known before any event arrives.
+/// The result of a successful test start. It lists the sink's [`literal_destinations`], which are
+/// known before any event arrives.
 #[derive(Debug)]
 pub struct FixedDestinations {
     /// The sink's word for a destination, in the singular, such as `topic`.

@@ -16,10 +16,10 @@ use crate::config::{ConfigError, compile_regex};
 
 const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
-/// Bounds the work of finding out which of a [`Predicate`]'s tables a wildcard in the table list
-/// matches. It limits two numbers: the tables to which the predicate's pattern expands, and the
-/// entries already in [`Tables::others`]. Beyond either limit, a wildcard that needs this
-/// comparison fails the import, which asks the user to list the tables.
+/// Bounds the work of comparing a listed wildcard, such as `shop.*`, with each table that a
+/// [`Predicate`] selects. The limit applies to those tables, and to [`Tables::others`], which gains
+/// an entry with each compared wildcard. If a comparison would exceed it, the import fails and asks
+/// the user to list the tables.
 const MAX_PREDICATE_TABLES: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.

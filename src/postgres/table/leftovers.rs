@@ -18,7 +18,6 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::primitives::failure::Failure;
 
-/// The result of the query in [`Leftovers::read`].
 #[derive(Deserialize)]
 struct LeftoversRow {
     record: Leftovers,
@@ -38,9 +37,9 @@ pub struct Leftovers {
     /// The status column and its values when the record was made. With this copy, retention can
     /// recognize the leftovers even if its own configuration has no status column.
     mark: StatusColumn,
-    /// The oldest transaction that was running when the record was made. A leftover that is
-    /// `unsent` counts as reset if its `xmin` is at or after this ID. With an earlier `xmin`,
-    /// the row was already `unsent` at that time, and so was sent or skipped.
+    /// The oldest transaction that was running when the record was made. An `unsent` row counts as
+    /// reset only if its `xmin` is at or after this ID. That is because `rows` can also cover rows
+    /// that were already `unsent` then, as an upper bound does. Those were sent or skipped.
     horizon: u64,
 }
 
@@ -61,11 +60,10 @@ impl Leftovers {
     /// Scans the table for its leftovers. Returns `None` unless its status column has configured
     /// values.
     ///
-    /// `earlier` holds the table's stored records. A record that identifies its rows by the upper
-    /// bound of a column is obsolete once that column is dropped, and the result must replace
-    /// it. Any `unsent` row could be a leftover of that record that has been reset, so the
-    /// result then includes all `unsent` rows, and takes the oldest `horizon` of the obsolete
-    /// records.
+    /// `earlier` holds the table's stored records. The result replaces the obsolete ones, whose
+    /// upper bound is on a column that was dropped. Their leftovers can no longer be identified,
+    /// and some may have been reset. If there is such a record, the result therefore includes all
+    /// `unsent` rows, and takes the oldest `horizon` of the obsolete records.
     pub async fn read(
         session: &SqlSession,
         table: &Table,
@@ -157,9 +155,9 @@ impl Leftovers {
         Some(format!("(({} AND {is_reset}) IS TRUE)", self.recorded_rows_sql(table)?))
     }
 
-    /// Returns an SQL condition, which is never NULL, for the leftovers that still have another
-    /// status or were reset. It uses the recorded status column. Returns `None` if that column
-    /// is gone or the record is empty.
+    /// Returns an SQL condition, which is never NULL, for the leftovers that still have an
+    /// [other status](OtherStatus) or were reset. It uses the recorded status column. Returns
+    /// `None` if that column is gone or the record is empty.
     ///
     /// Retention must keep these rows, because nobody has sent them or marked them as sent.
     pub fn undecided_rows(&self, table: &Table) -> Option<String> {

@@ -48,7 +48,6 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     active: Arc<Mutex<ActivePool>>,
     monitor: MonitorShell,
-    /// The new producers, while a resize is in progress.
     next: Option<NextProducers>,
     /// The reports about the events of closed producers. They are sent with the next
     /// `Report::Reset`.
@@ -217,9 +216,9 @@ impl Driver {
     fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // The new producers keep the current `batch.size`. If a topic opens while they connect, its
-        // size limit is compared only with the current `batch.size`, so the topic might
-        // reject the batches of producers with a larger value.
+        // The new producers keep the current `batch.size`, because a larger one could exceed the
+        // size limit of a topic that opens while they connect. That limit is checked only against
+        // the current value.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
@@ -271,6 +270,7 @@ impl Driver {
         active.pool.on_created(producers.size(), Instant::now());
         active.pool.set_merged_request_bytes(producers.merged_request_bytes());
         active.producers = Some(Arc::new(producers));
+        // The pool opens once the relay has read up to `report_number`, the last of these reports.
         self.shared.mailbox.put_all_numbered(self.reports.drain(..), |report_number| {
             if self.monitor.health().accepts_events() {
                 active.pool.open(report_number);

@@ -228,6 +228,7 @@ async fn a_topic_with_a_forbidden_subject_notices_a_rule_on_the_shared_one(serve
     wait_until_held(&relay, 1.0).await;
 }
 
+/// The registry throttles the relay while it loads the versions of a subject.
 async fn a_rate_limit_does_not_restart_the_load(server: Server) {
     let fixture = Fixture::new(server).await;
     let registry = &fixture.registry;
@@ -263,9 +264,9 @@ async fn a_restrictive_registry_does_not_prevent_the_start(server: Server) {
     let avro = json!({"registry": format!("{}{api}", registry.url), "value": {"version": 1}});
     let settings = fixture.init(vec![json!({"avro": avro})]);
 
-    // The mock rejects only these exact URLs, so the first two requests succeed with a query
-    // string. The relay must list the subjects with `?limit=`, because Apicurio otherwise truncates
-    // the list, and fetch a reference with `?deleted=true`, because it may be soft-deleted.
+    // The relay must list the subjects with `?limit=`, because Apicurio otherwise truncates the
+    // list. It must fetch a reference with `?deleted=true`, because that may be soft-deleted. To
+    // enforce both, the mock rejects these URLs if they have no query string.
     registry.reject(&format!("{api}/subjects"), 400);
     registry.reject(&format!("{api}/subjects/retired/versions/1"), 404);
     // The relay must also start although it can fetch neither another topic's subject, nor the

@@ -32,9 +32,8 @@ impl ParkedIndex {
         let mut records = BTreeMap::new();
         for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
             let Some(place) = record::parse_row_name(&name) else {
-                // The row cannot be ignored. Events are deleted by the whole range of names between
-                // two events that remain in the index, so a row that the index lacks would be
-                // deleted with its neighbors.
+                // A row's name encodes its place. Ignoring this row could lose it, because
+                // `deletions` deletes whole ranges of rows, and spares only those in the index.
                 return Err(Failure::definite(format!(
                     "parked event `{name}` has an invalid name in the state table"
                 )));
@@ -62,8 +61,7 @@ impl ParkedIndex {
     /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
         let Self { partition, table, records } = self;
-        // The column `body` holds the encoded column values of an event. It is the only column of
-        // each result.
+        // The column `body` holds the encoded column values of an event.
         let queries: Vec<_> = places
             .iter()
             .map(|place| partition.select("body", KIND, &record::row_name(*place)))

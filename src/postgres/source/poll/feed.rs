@@ -70,8 +70,8 @@ impl Feed {
         }
     }
 
-    /// Waits for room and sends the rows to the relay. `stored_copies` omits the rows that have a
-    /// copy. A failed or canceled call sends and records nothing.
+    /// Waits for room and sends the rows to the relay, except those that have a copy in
+    /// `stored_copies`. A failed or canceled call sends and records nothing.
     pub(super) async fn dispatch(
         &mut self,
         session: &SqlSession,
@@ -101,7 +101,7 @@ impl Feed {
         // With `synchronous_commit = off`, a row is visible before its commit is durable. Flush the
         // server's WAL, so that a crash cannot undo a row whose event was delivered.
         self.ledger.owner.flush_wal(session).await?;
-        // The rows to mark are collected first, so they include those that `stored_copies` omits.
+        // Collect the rows to mark first, so that those with a copy are marked too.
         let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();
@@ -158,10 +158,8 @@ impl Feed {
                 identity: row.identity.take()?,
                 ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
-                // Rows of a key are normally marked in order. If too many wait behind a locked row,
-                // the ledger later sets this flag on the older ones, which lets
-                // them be marked anyway. It uses the two hashes above to keep the newest rows
-                // waiting.
+                // The rows of a key are marked in order, unless
+                // `MarkQueue::supersede_older_rows` later sets this flag.
                 is_superseded: false,
             })
         };

@@ -56,8 +56,8 @@ const RESIZE_BACKOFF: BackoffPolicy =
 /// Growth is normally judged by the latency and the rate of events. From this latency on, it is
 /// judged by the rate of completed batches instead, because the normal measures would mislead.
 /// Before the resize, the queue is still building up, so the latency is understated.
-/// After the resize, the backlog that arose while sending was stopped inflates both the latency and
-/// the rate of events.
+/// The resize then pauses sending, and the resulting backlog inflates both the latency and the rate
+/// of events.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
 /// Caps the measured latency, and thereby the length of a period and the delay before new producers
 /// are measured.
@@ -279,9 +279,8 @@ impl Scaling {
             return None;
         }
 
-        // If the pool grows now, the better of the last two periods is what it must beat. Compared
-        // with a single bad period, a load spike that ends by itself would look like a gain
-        // from the growth.
+        // If the pool grows now, it must beat the better of the last two periods. Otherwise the end
+        // of a short load spike would look like a gain from the growth.
         let previous = self.previous_period.replace(period);
         let baseline = previous.map_or(period, |it| it.best(period));
 

@@ -113,9 +113,9 @@ async fn a_configured_expiry_allows_several_batches_when_the_brokers_hide_theirs
     driver.stop().await;
 }
 
-/// The sink cannot foresee that a broker forgets a producer sooner than its settings say, so event
-/// 2 overtakes the rejected event 1. The sink must then send event 1 and all later events again, so
-/// that the key still ends on its newest event.
+/// The broker *evicts* the producer: it forgets it before the expiry. The sink cannot foresee that,
+/// so event 2 overtakes the rejected event 1. The sink must then send event 1 and all later events
+/// again, so that the key still ends on its newest event.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
@@ -164,7 +164,6 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
 
     let produced = fixture.proxy.produced();
     assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
-    // A batch must have at least ten records on average.
     assert!(produced.records >= 10 * produced.batches, "the batches are small: {produced:?}");
     let mut expected = Vec::from_iter(0..EVENTS);
     expected.sort_by_key(|number| number % PARTITIONS);
@@ -304,9 +303,11 @@ impl Fixture {
     }
 
     /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that
-    /// the proxy holds back. Only one event is sent, so that later batches could overtake it
-    /// even if requests are not merged. Without merging, librdkafka sends no further batch to a
-    /// partition that has five or more unacknowledged records.
+    /// the proxy holds back.
+    ///
+    /// Later batches must be able to overtake this one, so it has only one event. With
+    /// `merge_requests: false`, librdkafka sends no further batch to a partition that has five or
+    /// more unacknowledged records.
     async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);

@@ -92,8 +92,8 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
-        // `request_lane` is the sink's own check before it sends, but also returns `true` for a
-        // partition that does not exist. `accepts_events` additionally requires an open gate.
+        // A missing topic must accept nothing. The sink's own check, `request_lane`, lets events
+        // for missing partitions through, so `accepts_events` checks the gate as well.
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, EVENT_BYTES);
@@ -179,7 +179,6 @@ impl MonitorFixture {
     pub(super) fn lookup_answer(&self) -> TopicAnswer {
         let mut partitions = Vec::new();
         for (partition, leader) in (0..).zip(&self.leaders) {
-            // Each partition has a single replica, which is in sync.
             partitions.push(Replicas { partition, leader: *leader, count: 1, in_sync: 1 });
         }
         let found = if partitions.is_empty() {
