@@ -119,12 +119,12 @@ async fn measure_backlog(
 
     let mut bare_rates = Vec::new();
     let mut runs = Runs::empty();
-    // `measure_each_build` passes each build's executable within a `Settings`. `drain` ignores the
-    // rest of these settings.
-    let (build, _) = init_new_group(&keyspace).await;
+    // `measure_each_build` needs settings to name the executable. `drain` uses nothing else of
+    // them.
+    let (settings, _) = init_new_group(&keyspace).await;
     for round in 0..=RUNS {
         bare_rates.push(f64::from(ROWS) / time_bare_reader(&keyspace, &buckets).await);
-        runs.measure_each_build(&build, async |build| drain(&keyspace, build).await).await;
+        runs.measure_each_build(&settings, async |build| drain(&keyspace, build).await).await;
         // The first round only warms up the servers.
         if round == 0 {
             bare_rates = Vec::new();
@@ -159,8 +159,8 @@ async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
 }
 
 /// Times several commands and the first delivery in a table full of expired rows, which Cassandra
-/// reads as tombstones. The group `migrated` has stored offsets that date from 1970, so all expired
-/// rows lie between those and the first live row.
+/// reads as tombstones. The group `migrated` has stored offsets from 1970, so it must read past all
+/// expired rows.
 async fn measure_expired_history(report: &mut Report) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
@@ -189,7 +189,7 @@ async fn measure_expired_history(report: &mut Report) {
     time_command(report, "init", &[]);
     time_command(report, "check", &[]);
 
-    // The only live row has number 0 and key 0.
+    // The only unexpired row has number 0 and key 0.
     keyspace.insert(OutboxRow::new(0, 0)).await;
     let started_at = Instant::now();
     let relay = Relay::start(&settings);

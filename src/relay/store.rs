@@ -37,16 +37,16 @@ pub enum StoreJob {
     /// Stores events. An event that is already stored keeps its row, which is updated with the
     /// newer failure.
     Park(Vec<ParkedEvent>),
-    /// Reads the oldest events of some queues. Each place is that of a queue's first event, and the
-    /// number is the most events to read per queue.
+    /// Reads the oldest events of some queues, up to the given number per queue. The list
+    /// identifies each queue by the place of its first event.
     Load(Vec<Place>, usize),
-    /// Takes the events in the first list out of their queues, and deletes those that were
-    /// delivered.
+    /// Takes the events in the first list out of their queues. They are deleted as delivered,
+    /// unless they are also in the second list.
     ///
-    /// The second list has those among them that were permanently rejected, each with its
-    /// `Refusal`, which is the history of its failed deliveries. These events stay stored as
-    /// dead letters. If one has yet to be sent to a dead-letter destination, it stays parked
-    /// instead, but without its ordering key, so that the key's later events do not wait for it.
+    /// The second list has the permanently rejected events, each with the history of its failed
+    /// deliveries. They stay stored as dead letters. An event that must still go to a dead-letter
+    /// destination stays parked instead. It loses its ordering key, so that the key's later events
+    /// do not wait for it.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     RecordRejection(Place, Refusal),
@@ -115,9 +115,9 @@ pub struct SessionStart {
     /// Whether the previous session's overlap continues, so that the core must remember which keys
     /// are repeated.
     pub continues_overlap: bool,
-    /// The hashes of the keys that are repeated from the start, because their last parked event
-    /// came from the stream. That event has yet to be delivered, and may be older than events
-    /// of its key that the backfill has sent.
+    /// The hashes of the keys that are already repeated when the session starts. Their last parked
+    /// event came from the stream, so its delivery may follow newer events that the backfill has
+    /// sent.
     pub repeated_keys: HashSet<u64>,
     /// The tables, by schema and name, whose parked events are not retried in this session. Such a
     /// table may have unread rows that are older than its parked events, and a retry would
@@ -147,8 +147,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Runs `worker` as a task, and gives it the channels on which it receives jobs and sends their
-    /// answers.
+    /// Runs `worker` as a task, with the channels for its jobs and answers.
     pub fn spawn<F>(
         worker: impl FnOnce(mpsc::Receiver<StoreJob>, mpsc::Sender<StoreAnswer>) -> F,
     ) -> Self

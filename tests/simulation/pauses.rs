@@ -1,6 +1,6 @@
 //! Tests what becomes of the events of a paused sink.
 //!
-//! `replay` also resumes the sinks at the end, and panics if a paused sink gets an event.
+//! `replay` panics if a paused sink gets an event. After the last action, it resumes all sinks.
 //! `Wait(250)` is one tick of the core's timer.
 //!
 //! `AttemptLimit` sets `parking.max_attempts` to 2, `SmallWindow` limits the window to 4 events,
@@ -20,7 +20,6 @@ fn paused_events_are_parked_at_once_and_sent_at_once_after_the_resume() {
         replay(&[setting], &[
             Pause(RabbitMq), Insert(0, 2, Valid), Insert(1, 2, Valid), Run, Wait(250), Run, Run,
             ExpectStored(2), ExpectConfirmed, SavePosition,
-            // After a crash and another 20 minutes, both events are still parked.
             Crash, Run, Wait(600_000), Run, Wait(600_000), Run, ExpectStored(2), ExpectState("streaming"),
             Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 2),
         ]);
@@ -98,8 +97,8 @@ fn with_every_sink_paused_only_the_wal_budget_parks_events() {
 fn a_stop_does_not_wait_for_paused_events() {
     // The transaction does not fit into the window, so the relay cannot read it to its end.
     let transaction = [Insert(0, 2, Valid); 30];
-    // A relay that waited would still be `stopping`. The state `streaming` is that of the next
-    // process.
+    // The simulation starts a new process once the old one has exited. So `streaming` shows that
+    // the stop did not wait.
     let stop = [Pause(Kafka), Pause(RabbitMq), Run, Stop, Run, Wait(250), ExpectState("streaming")];
     replay(&[SmallWindow], &[&transaction[..], &stop[..]].concat());
 }

@@ -39,8 +39,7 @@ pub(crate) struct ImportRequest<'a> {
     pub(crate) connector: Option<&'a str>,
     /// The `--worker` file, which replaces any worker in `input`.
     pub(crate) worker: Option<Input<'a>>,
-    /// The converter flags for the key, the value and the headers, in that order. They replace the
-    /// worker's converters.
+    /// The converter flags for the key, the value and the headers, in that order.
     pub(crate) converters: [Option<ConverterChoice>; 3],
     /// The names and values from `--set`, which replace the connector's options.
     pub(crate) overrides: &'a [(String, String)],
@@ -212,8 +211,8 @@ fn apply_environment(
     Ok(())
 }
 
-/// Checks the size limits of an option. If the import needs its actual value, replaces its
-/// variables with their defaults, and fails if one has no default.
+/// Checks the size limits of an option. If the option [needs a literal value](needs_literal_value),
+/// this replaces its variables with their defaults, and fails if one has no default.
 fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigError> {
     let name = setting.name.as_str();
     let is_regex =
@@ -242,8 +241,7 @@ fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<
     Ok(())
 }
 
-/// Whether the option determines which settings the import writes, so that it cannot remain a
-/// variable.
+/// Whether the option determines what the import writes, so that it cannot remain a variable.
 fn needs_literal_value(name: &str) -> bool {
     const NAMES: [&str; 8] = [
         CONNECTOR_CLASS_OPTION,

@@ -1,9 +1,8 @@
 //! Decides whether `pgoutbox resend` fails because it omits events, both from its forecast and from
 //! its result.
 //!
-//! The [forecast](super) counts the events that are expected to be sent (`sendable`), and those
-//! omitted for each cause. Some sendable events are `uncertain`, which means that the relay [may
-//! still omit them](possible_omission).
+//! Some events that the [forecast](super) expects to be sent (`sendable`) are `uncertain`: the
+//! relay [may still omit them](possible_omission).
 
 use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;
@@ -43,7 +42,7 @@ impl DeliveryRequirement {
 
         let mut causes = omissions(forecast);
         let mut fixes = Vec::new();
-        // Only the events for a webhook can be uncertain.
+        // An event is uncertain only if a webhook's failure has parked its key.
         if forecast.uncertain > 0 {
             causes.push(possible_omission(forecast));
             fixes.push(format!("fix the webhook's failure, which `{PARKED_LIST}` shows"));
@@ -92,8 +91,8 @@ impl DeliveryRequirement {
         } else if job.is_canceled {
             ("the resend was canceled".to_owned(), "request it again".to_owned())
         } else {
-            // Nothing has failed, so the relay did not find the planned events, or does not resend
-            // events in their state.
+            // Nothing has failed, so the planned rows are gone. With Cassandra, they may instead be
+            // skipped events or dead letters, which are not resent.
             let cause = "their rows were deleted, or with Cassandra are skipped or dead events";
             (cause.to_owned(), "write new events for the keys".to_owned())
         };

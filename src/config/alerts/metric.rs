@@ -26,6 +26,7 @@ pub enum AlertMetric {
     WaitingEvents,
     /// The time since the oldest unsettled event was committed.
     OldestUnacknowledgedSeconds,
+    /// The size of the WAL past the confirmed position.
     SlotConfirmedLagBytes,
     SlotRetainedWalBytes,
     /// The size of the retained WAL if `max_slot_wal_keep_size` does not limit it, and 0 otherwise.
@@ -74,6 +75,7 @@ pub enum AlertMetric {
     TopicsRecreated,
     /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,
+    /// This is 1 while the relay is halted.
     Halted,
     /// This is 1 while PostgreSQL treats the relay as a synchronous standby, so that commits wait
     /// for it.
@@ -253,7 +255,6 @@ impl AlertMetric {
         }
     }
 
-    /// Returns this metric's row of [`METRICS`].
     fn entry(self) -> Option<(Self, &'static str, Unit)> {
         METRICS.into_iter().find(|(metric, ..)| *metric == self)
     }

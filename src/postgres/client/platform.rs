@@ -57,7 +57,7 @@ const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 8] = [
 /// - The cluster's name.
 /// - Whether Patroni runs the server. It is recognized by three settings that only Patroni passes
 ///   on the server's command line.
-/// - The role of each signature (`mark`) whose role and setting both exist.
+/// - The role of each signature whose role and setting both exist.
 const DETECT_PLATFORM_SQL: &str = "\
 SELECT current_setting('cluster_name'),
        (SELECT count(*) = 3 FROM pg_settings

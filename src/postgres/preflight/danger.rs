@@ -3,9 +3,8 @@
 //! Each has one message and one fix, so that `check`, the slot monitor, the alerts and `status` use
 //! the same words.
 //!
-//! Most fixes are a `Remedy::Reload`, for which `Remedy::set(name, value, note)` is a shorthand. It
-//! is printed as the commands that change a server setting, with `intro` before them and `note`
-//! after them. The value `…` stands for one that the operator chooses.
+//! Most fixes change a server setting ([`Remedy::Reload`]). The value `…` stands for one that the
+//! operator chooses.
 
 use std::fmt;
 
@@ -65,7 +64,8 @@ impl From<Danger> for Finding {
 }
 
 impl Danger {
-    /// The server treats the relay as a synchronous standby.
+    /// The server treats the relay as a synchronous standby. The relay then disconnects, so that no
+    /// commit succeeds without a real standby.
     pub fn synchronous_standby() -> Self {
         Self {
             subject: "`synchronous_standby_names`".to_owned(),

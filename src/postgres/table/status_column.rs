@@ -193,8 +193,8 @@ impl Table {
         Some(format!("{}, {}", self.order_sql()?, self.event_hash_sql()))
     }
 
-    /// Returns an SQL expression for a hash of the row's event, as text. It distinguishes rows that
-    /// have the same key after a `DELETE` and a sequence reset.
+    /// Returns an SQL expression for a hash of the row's event, as text. It tells a deleted row
+    /// from a new one that reuses its ID after a sequence reset.
     pub fn event_hash_sql(&self) -> String {
         // The hash leaves out the columns that may be updated.
         let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));

@@ -5,10 +5,10 @@
 //! missing. The sink has two defenses:
 //!
 //! - [`renew_tokens`] runs beside the publishing, and replaces a JSON Web Token before it expires.
-//! - Before the sink reports a missing permission, it makes sure that the connection's secret is
-//!   valid. If the token [was renewed](Credentials::was_renewed), only a new connection can show
-//!   that. Otherwise [`Credentials::has_expired`] tries the secret in a *test login* on a second
-//!   connection, and the sink reconnects only if that fails.
+//! - Before the sink reports a missing permission, it rules out an expired secret. If the token
+//!   [was renewed](Credentials::was_renewed), the sink reconnects, because the broker may still use
+//!   the old one. Otherwise [`Credentials::has_expired`] tries the secret in a *test login* on a
+//!   second connection, and the sink reconnects only if that fails.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -30,8 +30,8 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const OVERDUE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For this long after a login, a password that states no expiry counts as valid. A single-use
-/// password fails every test login, so a missing permission would otherwise cause endless
-/// reconnects, and never be reported.
+/// password fails every test login, and so would always look expired. The sink would then reconnect
+/// endlessly instead of reporting a missing permission.
 const MIN_PASSWORD_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The secret of one connection, and the means to test a secret on the same server.

@@ -22,7 +22,8 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// The counts for [`Self::recovery_count`], which a sink may append to its deduplication IDs.
+    /// How often `pgoutbox recover` has requested each table's rows. A sink may append that count
+    /// to its deduplication IDs.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -108,8 +109,7 @@ impl RequestInbox {
         self.work_available.notify_one();
     }
 
-    /// Returns how often `pgoutbox recover` has requested the rows of the table that `shape`
-    /// describes, or `None` if it never has.
+    /// Returns the count in `recoveries` for the table of `shape`, if it has one.
     pub(super) fn recovery_count(&self, shape: &Shape) -> Option<u32> {
         self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }

@@ -21,11 +21,12 @@ use crate::primitives::timestamp::Timestamp;
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two reads of the tables' statistics.
 const STATISTICS_INTERVAL: Duration = Duration::from_secs(5);
-/// Even a relay without events stores a new snapshot after this many transactions.
+/// Even without events, a new snapshot is stored once the server has run this many transactions.
 const MAX_XID_AGE: u64 = 100_000;
 
-/// A snapshot, and a later end of the WAL. Once the stream is settled up to there, every row that
-/// the snapshot sees is processed, in each table whose publication has not changed.
+/// A snapshot, and the end of the WAL just after it was taken. Once the stream is settled up to
+/// there, every row that the snapshot sees is processed, in each table whose publication has not
+/// changed.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct WalSnapshot {
     pub progress: Progress,
@@ -50,9 +51,9 @@ pub(super) struct Checkpoints {
     taken_at: Option<Instant>,
     /// How many transactions with events the reader had read at `taken_at`.
     transactions: u64,
-    /// The `xmax` of the last snapshot that saw new rows. A row without a value in an `xid` column
-    /// counts as processed only once its `xmin` is below the `horizon` of the stored [`Progress`].
-    /// Further snapshots are therefore stored until that horizon reaches this ID.
+    /// Snapshots are stored until the `horizon` of [`Progress`] reaches this ID, because a row
+    /// without an `xid` value counts as processed only below the horizon. This is the `xmax` of the
+    /// last snapshot that saw new rows.
     wanted_horizon: u64,
     /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,
@@ -148,8 +149,8 @@ impl Checkpoints {
         self.pending.clone().filter(is_settled).or(settled_snapshot)
     }
 
-    /// Forgets the pending snapshot if it is settled, and so has been stored. `settled` is `None`
-    /// if the publication does not cover the tables, which makes the snapshot useless.
+    /// Forgets the pending snapshot if it is settled, and so has been stored. It is also forgotten,
+    /// as useless, if the publication does not cover the tables (`settled` is `None`).
     pub(super) fn release_pending(&mut self, settled: Option<Lsn>) {
         self.pending.take_if(|pending| settled.is_none_or(|settled| pending.wal_end <= settled));
     }
@@ -178,9 +179,8 @@ impl Checkpoints {
             return true;
         }
 
-        // There are no new rows, but earlier rows without an `xid` may still be waiting for the
-        // progress horizon to reach `wanted_horizon`. In that case, any snapshot that
-        // advances the horizon is useful.
+        // There are no new rows, but a snapshot is still useful if it moves the horizon towards
+        // `wanted_horizon`.
         let advances_lagging_horizon = last.horizon < self.wanted_horizon.min(*horizon);
         advances_lagging_horizon || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
     }

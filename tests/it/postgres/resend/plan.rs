@@ -2,8 +2,7 @@
 //! or is misused.
 //!
 //! The command exits with 1 if it can resend nothing, or with `--strict` if it omits anything.
-//! Without arguments, it reports on the last resend. A *redirect*, such as `--to-topic`, sends the
-//! events to another destination.
+//! Without arguments, it reports on the last resend.
 
 use serde_json::json;
 
@@ -127,8 +126,8 @@ async fn a_resend_fails_if_the_broker_rejects_every_event(server: Server) {
     fixture.insert_events("order", "a", 1..=1).await;
     Reader::new(&fixture.topics).read_count(1);
 
-    // `--all` selects the one event, and `--only` omits later events of its key, of which there are
-    // none. Its record exceeds the size limit of `tiny`.
+    // The one event exceeds the size limit of `tiny`. It has no later events, so `--only` omits
+    // nothing.
     let arguments = format!("--all --only --to-topic {}", fixture.topics.name("tiny"));
     assert_resend_exits(&fixture.settings, &arguments, 1, &["0 of 1 event", "no event was resent"]);
     assert_resend_exits(&fixture.settings, "", 1, &["no event was resent"]);
