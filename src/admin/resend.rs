@@ -115,7 +115,6 @@ pub struct ResendJobs {
     /// The name of the set of shards, or of the unsharded relay, under which incomplete keys are
     /// stored.
     set_name: String,
-    /// Describes the relay and its database for the operator.
     relay: String,
     /// The slot name and the configuration of each selected shard.
     shards: Vec<(String, Config<PostgresConfig>)>,
@@ -488,6 +487,7 @@ pub(super) async fn refuse_compacted<S>(
         let SinkConfig::Kafka(kafka) = sink else { continue };
         let mut topics = Vec::new();
         for count in destinations.iter().filter(|count| usize::from(count.sink.0) == index) {
+            // Check the redirect's destination, or else the routed one.
             if let Destination::Topic(topic) = count.diverted_to.as_ref().unwrap_or(count.routed) {
                 topics.push(topic.to_string());
             }

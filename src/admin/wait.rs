@@ -131,7 +131,8 @@ async fn until_delivered(
     mut target: impl AwaitedEvents,
     timeout: Duration,
 ) -> Result<WaitOutcome, Failure> {
-    // Even with a timeout of zero, the loop runs one check.
+    // `last_obstacle` is `None` only until the first check has ended. That check always runs, even
+    // with a timeout of zero.
     let deadline = Instant::now() + timeout;
     let mut last_obstacle = None;
     while let began = Instant::now()
@@ -236,7 +237,6 @@ impl CommittedEvents {
         Some(pauses.paused_sinks(&self.sinks).into_iter().map(|paused| paused.sink).collect())
     }
 
-    /// Checks the schedule tables and then every shard, and returns the first obstacle.
     async fn check(&mut self) -> Result<Option<String>, Failure> {
         if !self.schedules.is_empty()
             && let Some(obstacle) = self.check_schedules().await?

@@ -73,6 +73,7 @@ impl<'a> ParseContext<'a> {
         let mut rest = text;
         while let Some((before, after_prefix)) = rest.split_once("${env:") {
             let Some((variable, tail)) = after_prefix.split_once('}') else { break };
+            // An unset variable yields `Err`, so its reference is kept.
             let fail_if_unset = Err;
             let value = self.expand_variable(variable, fail_if_unset);
             resolved.push_str(before);
@@ -273,7 +274,6 @@ pub(crate) fn without_newline(text: &str) -> &str {
     line.unwrap_or(text)
 }
 
-/// Appends `literal` to `parts`, merging it with a preceding literal.
 fn push_literal(parts: &mut Vec<TemplatePart>, literal: &str) {
     match parts.last_mut() {
         _ if literal.is_empty() => {}

@@ -127,7 +127,7 @@ impl<'a, S: Source> Driver<'a, S> {
     pub(super) async fn run(mut self) -> SessionOutcome<S> {
         self.apply_pauses();
         let end = self.run_core().await;
-        // Between sessions, no revision of the pauses counts as applied.
+        // Only a running session can vouch that the paused sinks are drained.
         self.channels.pause_channel.set_drained_revision(None);
 
         let end = match end {
@@ -306,9 +306,9 @@ impl<'a, S: Source> Driver<'a, S> {
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
 
-        // If this process opens the next session, no standby may take over in between. A standby
-        // may have another configuration, and does not know which events of a backfill the stream
-        // will repeat.
+        // If this process opens the next session, keep a standby from taking over in between. The
+        // standby might have another configuration, and it would not know which events of a
+        // backfill the stream will repeat.
         let keeps_stream = match self.channels.stop.request() {
             Some(request) => request == StopRequest::KeepStream,
             None => reopens,

@@ -106,9 +106,9 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Adds the described tables, each with the stored history of its columns. A table without one
-    /// continues the history that this catalog has for it, or else takes over the renames of
-    /// another table that matches the same pattern.
+    /// Adds the described tables, each with its column history. The stored history is preferred to
+    /// the one in memory. A table that has neither takes over the renames of another table that
+    /// matches the same pattern.
     async fn add_with_histories(
         &mut self,
         session: &SqlSession,
@@ -140,8 +140,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the tables that match the same pattern as `name`, and whose columns differ from the
-    /// configured names.
+    /// Returns the tables that match the same pattern as `name`, and in which a configured name
+    /// does not simply mean the column of that name, as after a rename.
     fn siblings_with_aliases(
         &self,
         source: &PostgresConfig,
@@ -422,6 +422,7 @@ impl TableDescription {
             ..
         } = self;
 
+        // These record how the publication covers the table; see `Table::fingerprint`.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
         let coverage_xids = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
@@ -433,8 +434,7 @@ impl TableDescription {
         // The order column is the first identity or serial column, preferring one whose sequence
         // follows the inserts.
         let sequence_columns = columns.iter().filter(|column| column.is_sequence());
-        // `false` sorts first, so a column with an unordered sequence is chosen only if there is no
-        // other.
+        // `min_by_key` prefers `false`.
         let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
         // The table may lack a required column. `Table::check_shape` reports that later.
         let shape = Arc::new(Shape {
@@ -552,7 +552,6 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
         text_array(source.tables.iter().map(|it| &*it.table)),
-        // Each pattern has one regular expression for the schema, and one for the table.
         text_array(source.patterns.iter().map(|it| it.expressions().0)),
         text_array(source.patterns.iter().map(|it| it.expressions().1)),
         format!("ARRAY{known:?}"),

@@ -40,7 +40,6 @@ const BACKLOG_THRESHOLD: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    /// The open transaction.
     transaction: Transaction,
     /// The index of the next event within that transaction.
     ordinal: u32,
@@ -140,13 +139,12 @@ impl Intake {
                     cx.acks.begin_transaction();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
-                // `is_backfilled` says whether the backfill has settled this event. Such an event
-                // is left out, unless its key is repeated, as `overlap` explains.
+                // A backfill has read this part of the stream from the table. An event that it has
+                // settled is left out, unless its key is repeated (see `core::overlap`).
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
                     if is_backfilled && !cx.pipeline.repeated_keys.contains(key) {
-                        // The event is left out, but still counted, so that later events keep their
-                        // places.
+                        // Count the event, so that later events keep their places.
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
                         // An operator may have skipped events in this session. If this event is
@@ -166,7 +164,6 @@ impl Intake {
                     cx.acks.commit(position);
                     on_position_reached(cx, parker, position);
                 }
-                // The stream has advanced between transactions, without any events.
                 Change::Progress(position) => {
                     cx.acks.on_position(position);
                     on_position_reached(cx, parker, position);
@@ -260,14 +257,13 @@ impl Intake {
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
-                // A newer schema version from the registry could make an event with a provisional
-                // failure deliverable.
+                // `provisional` is set if the loaded schemas reject the event, but the registry may
+                // have a newer version that accepts it.
                 let may_match_new_schema = event.provisional.is_some();
                 if may_match_new_schema {
-                    // Parking may then deliver this event while its key is still being resent.
-                    // Release the earlier events that the resend holds back, so
-                    // that this one cannot overtake them. Also note this one, so that the resend
-                    // repeats it.
+                    // Parking may deliver this event later. If its key is being resent, release the
+                    // earlier events that the resend holds back, so that this one cannot overtake
+                    // them. Also note this one, so that the resend repeats it.
                     let earlier = cx.resending.release_key(event.ordering_key);
                     parker.release_live(cx, earlier);
                     cx.resending.note_id(
@@ -312,7 +308,6 @@ fn send_or_hold(
         events.push(event);
         parker.release_live(cx, events);
     } else if let Some(event) = cx.resending.hold_or_note(event) {
-        // No resend has held the event back.
         cx.send(event);
     }
 }

@@ -69,7 +69,6 @@ impl StatusView<'_> {
         (State::blocked_by(&with_blocks(stall_with_fix)), causes)
     }
 
-    /// Collects every condition that halts or blocks delivery.
     fn stops(&self) -> Stops {
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let Health { gap, stall, state_error, .. } = self.health;
@@ -112,8 +111,9 @@ impl StatusView<'_> {
         Some(status)
     }
 
-    /// Adds the failure of each sink if no sink is reachable, or if every sink is otherwise
-    /// unavailable. Only the first case can halt the relay.
+    /// Adds each sink's failure during a total outage. If no sink is reachable, a failure that
+    /// needs an operator halts the relay. If a sink is reachable but its deliveries stall, the
+    /// relay is only blocked.
     fn add_total_outage(&self, stops: &mut Stops) {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
@@ -129,6 +129,7 @@ impl StatusView<'_> {
             return;
         }
 
+        // This is set only if the relay has a single sink, which could not connect at startup.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
         let mut causes = Vec::new();
         for sink in dispatch.sinks() {
@@ -323,7 +324,6 @@ impl StatusView<'_> {
     }
 }
 
-/// The conditions that stop delivery.
 #[derive(Default)]
 struct Stops {
     /// The conditions that need an operator.

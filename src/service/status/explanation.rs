@@ -74,9 +74,9 @@ impl Readings {
     pub fn explain_beside_problems(&self, metric: M) -> Explanation {
         let Some(mut symptom) = self.symptom_of(metric) else { return self.explain(metric) };
         symptom.statements.clear();
-        // Keep only the causes that have no entry of their own, such as an open transaction (see
-        // `LatentCauses`). They have the kind `Alert`, and no failures. Stop at the first other
-        // cause, so that a less likely one cannot become the headline.
+        // Keep only the latent causes (`figures::LatentCauses`), such as an open transaction, which
+        // have no entry of their own. They are marked by the kind `Alert` and no failures. Stop at
+        // the first other cause, so that a less likely one cannot become the headline.
         let causes = self.causes_of(metric).into_iter().take_while(|cause| {
             cause.kind == ProblemKind::Alert && cause.failures.as_slice().is_empty()
         });
@@ -97,7 +97,7 @@ impl Readings {
         metric.format_value(self.rule_value(metric).unwrap_or_default())
     }
 
-    /// Combines `causes`, of which the first is the most likely, with the symptom.
+    /// The first of `causes` is the most likely.
     fn combine(
         &self,
         metric: M,
@@ -126,6 +126,7 @@ impl Readings {
 
     /// Names a less likely cause, without the errors that are already in `stated`.
     fn describe_other_cause(&self, cause: Problem, stated: &mut StatedFailures) -> Vec<String> {
+        // A cause that keeps its error in `detail` can be named without repeating it.
         if let Some(text) = cause.cause_without_error() {
             return vec![text.to_owned()];
         }

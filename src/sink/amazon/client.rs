@@ -83,7 +83,6 @@ impl AmazonClient {
         self.read_attributes(name, &Attempt::new(self.config.timeout)).await
     }
 
-    /// Returns the size limit, in bytes, of a destination with these attributes.
     fn size_limit_in(&self, attributes: &BTreeMap<String, String>) -> usize {
         let default = match self.config.service {
             AmazonService::Sqs => MAX_MESSAGE_BYTES,
@@ -139,10 +138,12 @@ impl AmazonClient {
             AmazonService::Sqs => BatchResponse::from_sqs(&body),
             AmazonService::Sns => BatchResponse::from_sns(&body),
         };
+        // An unreadable response counts as none, so the events are in doubt.
         let response = response.ok_or_else(|| operation.unanswered(UNREADABLE_BODY))?;
         let results = (0..messages.len()).map(|index| match response.status(index) {
             EntryStatus::Accepted => Ok(()),
             EntryStatus::Failed { code, is_sender_fault } => {
+                // The second argument says whether the server is at fault.
                 Err(operation.failure(code.as_deref().unwrap_or("UnknownError"), !is_sender_fault))
             }
             EntryStatus::Unconfirmed => {
@@ -192,7 +193,6 @@ impl AmazonClient {
         attributes.ok_or_else(|| operation.unanswered(UNREADABLE_BODY))
     }
 
-    /// Returns the destination's cache entry, which is created if necessary.
     fn cached(&self, name: &str) -> Arc<CachedDestination> {
         let mut destinations = self.destinations.lock();
         if let Some(cached) = destinations.get(name) {

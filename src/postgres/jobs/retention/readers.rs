@@ -64,7 +64,8 @@ impl TableReader {
     ) -> Result<Vec<Self>, Failure> {
         let slot = source.slot.as_deref().unwrap_or_default();
         let relays = StoredState::all(session).await?;
-        // Fail if the own relay has no stored state. An unsharded relay has a set name too.
+        // Fail if the own relay has no stored state. Look for its set name, which even an unsharded
+        // relay has.
         if relays.iter().all(|relay| Some(relay.set_name()) != source.sharding.set_name.as_deref())
         {
             return Err(no_relay_failure(slot));
@@ -72,13 +73,13 @@ impl TableReader {
 
         let relatives = relatives(session, source, table).await?;
         let family = Catalog::of(relatives.into_iter().chain([Arc::clone(table)]));
-        // `family` has the table, its ancestors and its partitions. This closure returns `None` for
-        // a relay that reads none of them.
+        // This closure returns `None` for a relay that reads neither the table nor a relative.
         let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
-            // `recorded` is the state as it is stored, and shows which tables the relay reads.
-            // `state` shows which rows are processed. It differs mainly in that a state that was
-            // copied from another database loses its progress.
+            // `recorded` is the state as it is stored: its `Registry` shows which tables the relay
+            // reads, and has a `TableEntry` for each. `state` shows which rows are processed. It
+            // differs mainly in that a state that was copied from another database loses its
+            // progress.
             let no_config = None;
             let recorded = relay.state_assuming_trusted(&family, no_config);
             let state = relay.effective_state(&family, is_own.then_some(source));
@@ -230,9 +231,9 @@ impl TableReader {
     }
 }
 
-/// Returns an SQL condition for further rows that a relay may not have sent because of their
-/// status, beyond those that [`TableReader::other_status`] finds. `table` has the status column of
-/// the own relay's configuration.
+/// Returns an SQL condition for the passed-over rows that [`TableReader::other_status`] misses. It
+/// misses some if the own relay has not recorded its leftovers yet, or if only another relay has
+/// status values configured. `table` has the status column of the own relay's configuration.
 fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
         // Until the leftovers are recorded, any `unsent` row may have been reset.
@@ -240,9 +241,8 @@ fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Opti
         return state.lacks_leftovers(table).then(|| status_column.is_unmarked_sql());
     }
 
-    // If the own relay has no `unsent` and `sent` values configured, `TableReader::other_status`
-    // finds nothing. The rows that another relay has passed over must still be kept, and the
-    // other relay's leftovers identify them. A relay that polls by the status column does not need
+    // If the own relay has no `unsent` and `sent` values configured, only the other relay's
+    // leftovers identify the rows to keep. A relay that polls by the status column does not need
     // that, because it finds a reset row by its status.
     let entry = state.entry(table.oid)?;
     let polls_by_status = entry.mark.is_some();
@@ -269,7 +269,6 @@ fn processed_rows(state: &State, source_table: &Table, cleaned: &Table) -> Strin
     )
 }
 
-/// Describes the table's ancestors and partitions.
 async fn relatives(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -41,8 +41,7 @@ impl TopicMonitor {
         }
     }
 
-    /// Whether the sink is connected, its last lookup was answered, and it is not refusing events
-    /// after a withdrawal.
+    /// Whether the sink is connected, its last lookup was answered, and it accepts events.
     pub(super) fn is_cluster_available(&self, is_connected: bool) -> bool {
         is_connected && self.health.is_available()
     }
@@ -115,8 +114,8 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
-    /// Accepts events again after a withdrawal, provided that the producers have been replaced and
-    /// a broker has answered since.
+    /// Ends the refusal of events that follows a withdrawal, once the producers have been replaced
+    /// and a broker has answered since.
     pub fn resume_if_answered(&mut self) {
         let is_replacement_pending = self.health.replacement().is_some();
         if is_replacement_pending {
@@ -125,9 +124,9 @@ impl TopicMonitor {
 
         let has_resumed = self.health.resume();
         if has_resumed {
-            // Remove any block of the whole sink, regardless of the condition that would end it.
-            // The topic of such a block is `None`. A block that lasts until the next
-            // acknowledgement would never end, because the relay sends nothing to a blocked sink.
+            // Unblock the whole sink (topic `None`), even if its block waits for an
+            // acknowledgement. That wait would never end, because the relay sends nothing to a
+            // blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }
